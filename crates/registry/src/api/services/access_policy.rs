@@ -1,4 +1,5 @@
-//! PolicyService: stores and explains access policies, and lists and decides approvals.
+//! PolicyService: stores access policies and explains their decisions. Also lists, approves and rejects approval
+//! requests.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -301,8 +302,8 @@ fn assume(subject: &mut Subject, wire: &v1::GetPolicyDecisionRequest) -> Result<
     Ok(())
 }
 
-/// Evaluates the policies for an action that the role allows. Returns the decision, the name of the deciding policy
-/// and an explanation.
+/// Evaluates the policies for an action that the principal's role allows. Returns the decision, the name of the policy
+/// that caused it, and an explanation.
 fn explain(
     state: &State,
     principal: &Principal,

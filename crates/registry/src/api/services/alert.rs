@@ -116,8 +116,8 @@ impl AlertHandler {
     }
 }
 
-/// The alert as the caller may see it. `None` if policies hide every tenant that the alert can be about. If policies
-/// hide only some of those tenants, the alert's details are removed.
+/// Converts an alert for the caller. Access policies may hide tenants from the caller. If they hide every tenant that
+/// the alert could concern, returns `None`. If they hide only some of those tenants, removes the alert's details.
 fn shown(
     state: &State,
     call: &AdmittedCall,
@@ -134,8 +134,8 @@ fn shown(
     let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
         return Some(shown);
     };
-    // The code below decides what to show by looking at the group's current tenants. Skip it for an alert about a
-    // failed restore, because such an alert may name a tenant that was deleted from the group.
+    // Normally, the group's current tenants decide what is shown. That does not work for an alert about a failed
+    // restore, because such an alert may name a tenant that was deleted from the group.
     let is_local = alert.kind != Kind::RestoreFailed;
     if let Some(group) = names.group.as_ref().filter(|_| is_local) {
         let placed = state.placed.get(group).into_iter().flatten();
@@ -157,8 +157,8 @@ fn shown(
     shown.count = 0;
     let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
-    // If another principal acknowledged the alert, hide that principal's note and name. The note may mention a
-    // tenant. If the principal is an API token, the token's name may mention a tenant too.
+    // If another principal acknowledged the alert, hide that principal's note and name. The note may mention a hidden
+    // tenant. If the principal is an API token, the token's name may mention a hidden tenant too.
     let acknowledgement = shown.acknowledgement.as_mut();
     if let Some(theirs) = acknowledgement.filter(|one| one.principal != **call.caller.id()) {
         theirs.principal = "(not shown)".to_owned();

@@ -142,7 +142,8 @@ impl TailCursor {
     /// The position of the first of the newest `count` records.
     fn start_of_newest(&self, state: &State, count: u64) -> u64 {
         let mut start = self.head(state).saturating_sub(count) + 1;
-        // Each revision has one record. A restore skips a range of revisions, and that range has no records.
+        // Each revision has one record, except for the range of revisions that a restore of the registry skips. Move
+        // the start back by the length of each skipped range.
         for skipped in state.leaps.iter().rev().filter(|_| self.shard == ALL) {
             if start <= skipped.to.0 {
                 start = start.saturating_sub(skipped.to.0 - skipped.from.0 + 1);
@@ -174,11 +175,12 @@ impl AuditHandler {
                     .take_while(|(position, _)| *position <= head)
                     .take(usize::try_from(tail.left).unwrap_or(usize::MAX))
                 {
-                    // A slow reader may lose its rights during the stream.
+                    // Authorize again for each record, because a slow reader's access may be revoked during the stream.
                     let newest = self.ctx.state();
                     let current = policy::authorize_role(&newest, &call.caller, call.action())?;
-                    // To find out whether the fleet's shard is hidden, a grant must scan all tenants. Each grant
-                    // caches its result, so reuse the earlier grant if the policies have not changed.
+                    // Checking whether a policy hides the fleet's shard takes a scan of all tenants. `grant` has
+                    // cached the result of that scan, so use it instead of `current` if the policies have not
+                    // changed.
                     let is_same = record.shard == FLEET && newest.policy_rev == reading.state.policy_rev;
                     if hiding(if is_same { &grant } else { &current }, &record.shard).is_some() {
                         tail.next = position + 1;
@@ -250,8 +252,8 @@ impl AuditHandler {
     }
 }
 
-/// Returns the policy, if any, that hides a shard from the caller. Records in the fleet's shard can name any tenant,
-/// so a policy that hides even one tenant also hides the fleet's shard.
+/// Returns the policy, if any, that hides a shard from the caller. Records in the fleet's shard can mention any
+/// tenant, so a policy that hides even one tenant also hides the fleet's shard.
 fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
     let policies = grant.visibility()?;
     match TenantId::parse(shard) {

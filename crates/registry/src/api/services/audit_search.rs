@@ -31,12 +31,15 @@ use crate::policy::{self, RoleGrant};
 use crate::sign_in::names;
 
 const FILTER_BYTES_MAX: usize = 500;
-/// This suffix is added to the page token while the `person` filter has matched no principal and no record.
+/// A suffix for the page token. It records that the `person` filter has matched no principal and no record so far. If
+/// the last page has no match either, the search reports that the name is unknown.
 const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
-/// The time limit for searching the audit store. Clients wait ten seconds for the entire call. The search also stops
-/// `MARGIN` before the call's deadline, to leave time for searching the registry's own records.
+/// The time limit for searching the audit store. It must fit into the ten seconds that clients wait for the entire
+/// call.
 const STORE_TIME: Duration = Duration::from_secs(6);
+/// The search of the audit store stops this long before the call's deadline, to leave time for searching the
+/// registry's own records.
 const MARGIN: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn sync(
@@ -244,8 +247,8 @@ async fn search_archive(
     ctx.archived(search).await
 }
 
-/// The current and former ids of the tenant that `text` names, except ids that the caller may not see. If `text` is
-/// empty, returns an empty list, which means all tenants.
+/// Returns the current and former ids of the tenant whose id or slug is `text`. Omits any id that the caller may not
+/// see. If `text` is empty, returns an empty list, which means all tenants.
 async fn tenant_ids(
     ctx: &HandlerContext,
     state: &StateView,

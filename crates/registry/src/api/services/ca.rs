@@ -171,8 +171,8 @@ fn check_revertible(state: &State) -> Result<(), Status> {
         return Ok(());
     };
     let chain = bundle::certificates(&rotation.other.issuing_chain_pem);
-    // If the registry holds the old root's key, it can renew an expired issuing CA at once. Only the root's expiry
-    // matters in that case. Without the key, check the issuing CA's expiry.
+    // `chain` is the old issuing CA, followed by the old root. If the registry holds the root's key, it can renew an
+    // expired issuing CA at once, so check the root's expiry. Without that key, check the issuing CA's expiry.
     let limit = chain.get(usize::from(rotation.other.root_key.is_some()));
     match limit.is_some_and(|certificate| certificate.not_after > SystemTime::now()) {
         true => Ok(()),

@@ -53,8 +53,8 @@ impl ErasureService for ErasureHandler {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
-        // `family` reads audit records from the archive. The State that a dry run returns refers to a record that is
-        // never written to the archive. After a dry run, therefore, pass the committed State.
+        // `family` reads from the archive the audit records that the given State refers to. A dry run's State refers
+        // to a record that is never written. After a dry run, therefore, pass the State from before the dry run.
         let recorded = if wire.validate_only { &state } else { &outcome.state };
         let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
@@ -90,8 +90,8 @@ impl ErasureHandler {
         self.backups_kept_ms.or(is_automatic.then_some(backup::registry::KEPT_MS))
     }
 
-    /// Finds the related tenants, such as clones. An unreadable audit log does not stop an erasure; the receipt then
-    /// says that the log could not be read.
+    /// Searches the audit log for tenants that are related to `tenant`, such as its clones. If the log cannot be read,
+    /// the erasure still proceeds, and its receipt reports the problem.
     async fn family(
         &self,
         call: &AdmittedCall,

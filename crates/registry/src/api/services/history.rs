@@ -13,18 +13,19 @@ use crate::archive::{Archive, ArchiveError};
 const CHUNK: u64 = 512;
 /// The maximum number of records that a call reads for one tenant.
 const RECORDS_MAX: u64 = 200_000;
-/// A limit on the number of existing and deleted tenants. Above this limit, `origins` reads the first audit record
-/// only of the tenants that the State marks as clones.
+/// `origins` normally reads the first audit record of every existing or deleted tenant. If there are more tenants than
+/// this, it skips all tenants except those that the State marks as clones.
 const TENANTS_MAX: usize = 50_000;
 
-/// Where each tenant came from, according to the first record of each audit chain.
+/// How each tenant was created. This comes from the first record in the tenant's audit chain, which is the tenant's
+/// own part of the audit log.
 #[derive(Debug)]
 pub(super) struct Origins {
     /// When the cluster was created.
     pub founded: Option<Stamp>,
     pub lineage: Lineage,
-    /// For each original tenant, the audit records that created its clones. Each such record is in the clone's chain,
-    /// not in the original's.
+    /// For each original tenant, the audit records of the creation of its clones. Each such record is in the clone's
+    /// chain, not in the original's.
     clonings: BTreeMap<TenantId, Vec<RecordFields>>,
 }
 
@@ -69,8 +70,8 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
     Ok(origins)
 }
 
-/// Returns a tenant's access log, starting at `since`. Also adds the exports and streams of that period to `family`,
-/// which lists everything that received the tenant's rows.
+/// Returns a tenant's access log, starting at `since`. Also adds the exports and change streams of that period to
+/// `family`. A `Family` lists every place to which the tenant's rows were copied.
 pub(super) fn read(
     archive: &Archive,
     state: &State,
@@ -80,7 +81,7 @@ pub(super) fn read(
 ) -> Result<AccessLog, ArchiveError> {
     let mut log = AccessLog::default();
     let cut = scan(archive, state, tenant, since, |record| {
-        // The record that created a clone counts as access to the original tenant, not as access to the clone.
+        // Creating a clone counts as access to the original tenant, so leave that record out of the clone's log.
         if audit::detail::original_of(record).is_none() {
             log.add(record);
         }

@@ -39,8 +39,8 @@ impl IntegrityService for IntegrityHandler {
         let mut results = Vec::new();
         for tenant in databases {
             for member in group.servers(&state) {
-                // Ask whether a check is requested before reading the report. In the opposite order, a check that
-                // finishes between the two reads would show up neither as pending nor in the report.
+                // Read `is_requested` first, and the report second. In the opposite order, a check that finishes
+                // between the two reads would show up neither as pending nor in the report.
                 let is_requested = tracker.is_requested(&member.name, name_of(tenant));
                 results.push(tracker.with_reports(|reports| {
                     let report = reports.of(&member.name, wall());
@@ -158,9 +158,8 @@ fn select<'a>(
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
-            // Include the rest of the server's data only if the caller may see every tenant in the group. That data
-            // includes tenants' old databases, which were replaced by a restore. The result of checking it could
-            // therefore name any tenant in the group.
+            // Add the `None` entry only if the caller may see every tenant in the group. That entry covers the old
+            // databases that restores have replaced, so its result could mention any tenant in the group.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }

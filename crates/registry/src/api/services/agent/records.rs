@@ -1,7 +1,6 @@
 //! Selects and signs the tenant and group records that an agent lacks, in revision order.
 //!
-//! This order guarantees that an agent that holds a record has also been sent all of its records with earlier
-//! revisions.
+//! The order gives a guarantee: if an agent holds a record, then every earlier record for that agent has been sent too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,9 +23,9 @@ use tonic::Status;
 /// together.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause after a scan is this many times as long as the signing took, up to `PAUSE_MAX`. This limits signing for
-/// one agent to about 1/`PART` of a thread's time. If a tenant changes several times during the pause, only its latest
-/// record is signed.
+/// The pause after a scan is `PART` times the time spent on signing, up to `PAUSE_MAX`. Signing for one agent
+/// therefore uses about 1/`PART` of a thread's time at most. If a tenant changes several times during the pause, only
+/// its latest record is signed.
 const PART: u32 = 50;
 /// The maximum number of records in one message.
 const BATCH_MAX: usize = 64;
@@ -43,8 +42,8 @@ pub(in crate::api) struct DeliveredRecords {
 }
 
 impl DeliveredRecords {
-    /// Parses the records that an agent reports holding. Records marked `gone` are skipped, because nothing more is
-    /// sent for a deleted object.
+    /// Parses the agent's list of the records that it holds. A record marked `gone` is skipped: it describes a deleted
+    /// object, for which no further record will be sent.
     pub(in crate::api) fn parse(held: &[HeldRecord]) -> Result<DeliveredRecords, BadField> {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
@@ -117,7 +116,8 @@ impl DeliveredRecords {
         let is_elsewhere = |tenant: &Tenant| tenant.placement.group != group.name;
         let changed = seen.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
-            // Skip other groups' tenants cheaply, because every session scans every change.
+            // Skip the tenants of other groups first. This check must be cheap, because every agent's session runs it
+            // for every changed tenant.
             DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
             // The record is unchanged since the last scan, so it was already delivered.
             DiffItem::Update { old, new } if agent_record::says_the_same(old.1, new.1) => None,

@@ -41,8 +41,8 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
-/// The maximum number of step reports that are proposed at once, and also the size of their queue. This limit equals
-/// the number of steps that an agent can run at once.
+/// The maximum number of step reports that are proposed at once. The queue of waiting reports has the same size. The
+/// value equals the number of steps that an agent can run at once.
 const REPORTS_MAX: usize = 64;
 /// How long the node waits for the agent's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Each report and each change of facts may take this long to be committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the agent's rights are checked when nothing changes.
+/// How often an idle session checks that the agent is still authorized.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Identifies one attempt at one step. The order for each attempt is sent once per stream.
@@ -83,7 +83,7 @@ impl Session {
         Ok(Session { ctx, call, agent })
     }
 
-    /// Runs the session until either side disconnects or the agent loses its rights.
+    /// Runs the session until either side disconnects or the agent is no longer authorized.
     pub(super) fn spawn(
         self,
         inbound: Streaming<SessionRequest>,
@@ -155,8 +155,8 @@ impl Session {
         put(outbox, Down::Welcome(welcome)).await
     }
 
-    /// Sends the agent one order for each attempt at an open step. The loop does not wake for every change of State,
-    /// only for changes that can create work.
+    /// Sends the agent one order for each attempt at an unfinished step of an operation. The loop does not wake for
+    /// every change of State, only for changes that can create work.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
@@ -174,7 +174,7 @@ impl Session {
                     put(outbox, Down::Order(convert::order(&state, &order, operation))).await?;
                 }
             }
-            // Remember only the open attempts. A closed attempt never reopens under the same key.
+            // Forget the attempts that have ended. Their keys never appear again, so no order is sent twice.
             sent = open;
             let work = self.ctx.node.consensus.wait_for_work(state.revision);
             // Holding an old State would keep replaced data in memory.
@@ -415,8 +415,8 @@ impl Session {
         put(outbox, Down::ReportAck(ReportAck { key, refused })).await
     }
 
-    /// Proposes the new findings from one round of isolation checks. The agent resends the findings until this node
-    /// acknowledges them.
+    /// Proposes the new findings from one round of the agent's tenant isolation checks. The agent resends the findings
+    /// until this node acknowledges them.
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
@@ -428,7 +428,7 @@ impl Session {
             let intent = Intent::new(Command::ReportFindings(order));
             match self.ctx.propose(&call, permit, intent).await {
                 Err(status) if status.code() == Code::Unavailable => return Ok(()),
-                // A retry would be rejected in the same way.
+                // Acknowledge the rejected findings, because resending them would fail in the same way.
                 Err(status) if is_final(&status) => {
                     tracing::warn!(agent = %self.agent, %status, "an isolation check report was rejected");
                     status.message().clone_into(&mut refused);
@@ -440,8 +440,8 @@ impl Session {
         put(outbox, Down::FindingsAck(FindingsAck { round, refused })).await
     }
 
-    /// Proposes changes in tenants' readiness, and forwards the database statistics. No acknowledgement is sent,
-    /// because the agent reports everything again in its next round of health checks.
+    /// Proposes changes in tenants' readiness, and forwards the database statistics to the leader. No acknowledgement
+    /// is sent, because the agent reports everything again in its next round of health checks.
     async fn health(&self, wire: Health) -> Result<(), Status> {
         let held = Epoch(wire.epoch);
         let health = convert::health_reports_from_wire(wire)?;

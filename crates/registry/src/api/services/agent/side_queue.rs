@@ -4,7 +4,8 @@
 
 use tokio::sync::mpsc;
 
-/// Enough for the health reports of an agent with the maximum number of databases, plus a margin.
+/// An agent splits a round of health reports into several messages. The queue has room for one round from an agent
+/// with the maximum number of databases, plus a margin.
 const QUEUE_MAX: usize = 24;
 
 /// The sending half of the queue.

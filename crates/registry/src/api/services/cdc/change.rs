@@ -1,4 +1,4 @@
-//! Creates, pauses, resumes and removes streams.
+//! Creates, pauses, resumes and removes change streams.
 
 use reeve_convert as convert;
 use reeve_convert::BadField;

@@ -1,4 +1,5 @@
-//! CdcService: manages change streams. The leader handles the calls, because no other node has the agents' reports.
+//! CdcService: manages change streams. The leader handles the calls, because only the leader has the agents' reports
+//! on the status of each stream.
 
 pub(crate) mod change;
 mod orders;
@@ -112,8 +113,9 @@ impl CdcService for CdcHandler {
     }
 }
 
-/// Checks the caller's role, and returns whether the call must go to the leader. Before cluster version 10 the call is
-/// not forwarded, because no stream can exist yet and the leader may be too old to support the RPC.
+/// Checks the caller's role, and returns whether the call must be forwarded to the leader. Until the cluster is
+/// upgraded to release 0.2, no call is forwarded: no stream can exist yet, and the leader may be too old to support
+/// the RPC.
 fn is_for_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<bool, Status> {
     let state = ctx.state();
     policy::authorize_role(&state, &call.caller, call.action())?;

@@ -1,4 +1,5 @@
-//! Builds the orders that a primary's agent needs to run its change streams. All orders must fit in one message.
+//! Builds the orders that tell a primary's agent how to run each of its change streams. All orders must fit in one
+//! message. An order may carry the stream's rules, which are its table list and its masking rules.
 
 use prost::Message;
 use reeve_domain::group::Group;
@@ -46,9 +47,9 @@ pub(super) fn of_group(
         if can_omit && reports.iter().any(is_known) {
             continue;
         }
-        // An agent of release 0.2 cannot receive a stream's rules in a later response. Such an agent may run any
-        // stream that uses only the features of 0.2, so never postpone the rules of those streams. These rules always
-        // fit in the message.
+        // If a stream uses only the features of release 0.2, never postpone its rules to a later response. An agent
+        // of that release may be running the stream, and such an agent needs the rules in every response. The rules
+        // of these streams always fit in the message.
         let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
         let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);

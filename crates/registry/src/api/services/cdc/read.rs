@@ -78,7 +78,8 @@ pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bo
     }
 }
 
-/// Finds a stream by id. If the stream was recently refused and no longer exists, returns the record of the refusal.
+/// Finds a stream by id. A new stream is removed if its agent refuses to run it. For a stream that was recently removed
+/// in this way, the result has the state `Refused` and gives the agent's reason.
 pub(super) fn one(ctx: &HandlerContext, state: &State, id: &StreamId) -> Option<v1::Stream> {
     let found = all(ctx, state).into_iter().find(|(known, _)| known == id);
     let of_tenant = state.cdc.streams.get(id).map(|stream| &stream.definition);

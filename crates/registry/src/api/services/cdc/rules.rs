@@ -29,8 +29,8 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
 
 /// Encodes the masking rules for storage. `tables` must be sorted.
 ///
-/// The parent and child tables of a listed table need rules too. Rules for tables that are not in `tables` are
-/// therefore kept, unless the result would exceed the size limit.
+/// Rules for tables that are not in `tables` are kept, because the parent and child tables of a listed table need
+/// rules too. These extra rules are dropped only if the result would otherwise exceed the size limit.
 pub(super) fn encode(
     rules: Option<&v1::MaskRules>,
     tables: &[String],

@@ -16,11 +16,11 @@ use crate::api::request::sink::{self, SinkUrl};
 use crate::api::status;
 use crate::authority::Authority;
 
-/// The size limit for one stream's credentials. It is needed because every message to a primary carries the
-/// credentials of all streams on that primary.
+/// The size limit for one stream's credentials. They must stay small, because a single message to a primary's agent
+/// carries the credentials of all streams on that primary.
 const CREDENTIALS_BYTES_MAX: usize = 32 << 10;
 
-/// A stream's decrypted secrets. The fields that release 0.3 added are not serialized when they are empty.
+/// A stream's decrypted secrets. Fields that did not exist before release 0.3 are not serialized when they are empty.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Secrets {
     pub url: String,

@@ -43,9 +43,9 @@ pub(crate) async fn sync(
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
     let news = report::plan(&state, &agent, &observed, controllers::now(&state));
-    // Save the reports in memory first, and propose afterwards. The proposal marks a stream as accepted, but only the
-    // report shows whether PostgreSQL must restart for the stream. A caller that sees the stream as accepted must
-    // therefore be able to see the report too.
+    // Save the reports in memory before proposing. The proposal marks a new stream as accepted by the agent. A client
+    // that sees this mark then checks whether PostgreSQL must restart for the stream, and only the in-memory report
+    // has that information.
     {
         let mut all = ctx.node.streams.lock();
         // An agent reports every stream that it runs, so these reports replace all of its earlier ones.

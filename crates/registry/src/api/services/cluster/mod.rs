@@ -160,8 +160,8 @@ impl ClusterService for ClusterHandler {
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
             // Read linearizably first, so that this node knows the current leader. `at_leader` treats a change of
-            // leader as proof that the transfer succeeded. If this node still had an earlier leader on record,
-            // `at_leader` could mistake an old change of leader for the transfer.
+            // leader as proof that the transfer succeeded. Without the read, this node could learn of an earlier
+            // election during the call, and mistake that election for the transfer.
             self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             let is_transfer_target =
                 |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
@@ -227,9 +227,9 @@ impl ClusterService for ClusterHandler {
 }
 
 impl ClusterHandler {
-    /// Removes the former id of a node that has rejoined, by making the same RemoveNode call as an admin would. The
-    /// removal is refused if it would put the quorum at risk. The former id then stays a member, and the JoinNode
-    /// response lists it.
+    /// Removes the former id of a node that has rejoined under a new id. This function makes an ordinary RemoveNode
+    /// call, which is refused if it would put the quorum at risk. After a refusal, the former id stays a member, and
+    /// the JoinNode response lists it.
     async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),

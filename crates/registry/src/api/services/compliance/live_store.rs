@@ -80,7 +80,8 @@ async fn fault_by(deadline: Instant, read: impl Future<Output = Result<(), Fault
     timeout_at(deadline, read).await.unwrap_or_else(|_| Err(late())).err()
 }
 
-/// Adds a fault to the checks with the given name. The worst observation comes first in each check's evidence.
+/// Adds a fault's description to the evidence of each check with the given name. The description goes first, unless
+/// the check already has a worse outcome.
 fn amend(checks: &mut [Check], name: &str, fault: Option<&Fault>) {
     let (outcome, why) = match fault {
         Some(Fault::Lost(why)) => (Outcome::Failed, why),

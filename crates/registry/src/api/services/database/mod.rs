@@ -146,8 +146,8 @@ impl DatabaseHandler {
         })
     }
 
-    /// The status of the isolation check on the primary of each group that matches the filter. A caller with limited
-    /// scope gets only the groups that host its own tenants.
+    /// For each group that matches the filter, returns the status of the isolation check on the group's primary. A
+    /// caller that may see only some tenants gets only the groups that host those tenants.
     async fn audited(
         &self,
         state: &State,

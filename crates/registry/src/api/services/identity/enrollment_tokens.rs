@@ -25,8 +25,8 @@ const SUBJECTS_MAX: usize = 64;
 const CLAIM_BYTES_MAX: usize = 512;
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
-/// Creates a token. This call takes no request id. A request id lets a retry get the original response, but that
-/// response contains the token's secret, which the registry does not store.
+/// Creates a token. This call is not idempotent and takes no request id. The registry cannot replay the response to a
+/// retry, because it does not store the token's secret.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -44,8 +44,8 @@ pub(super) async fn create(
         let field = if rule.jwks.is_empty() { "oidc.issuer" } else { "oidc.jwks" };
         workload::keys(rule).await.map_err(|why| BadField::new(field, format!("cannot be used: {why}")))?;
     }
-    // Read linearizably. If a CA rotation has just begun, the token must pin the new root too, and a stale State
-    // would lack that root.
+    // The token contains the fingerprint of each root CA. Read linearizably, because a stale State would lack the new
+    // root if a CA rotation has just begun.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let root = ca::root_pem(&state);
     let other_root = state.ca.rotation.as_ref().map(|rotation| rotation.other.root_pem.as_str());

@@ -67,7 +67,7 @@ service! {
     back_channel_logout(BackChannelLogoutRequest) -> BackChannelLogoutResponse = sign_in::log_out;
 }
 
-/// Refuses a command with which the caller could turn an API token or a session into permanent access.
+/// If the caller uses an API token or a session, refuses any command that could give the caller permanent access.
 pub(crate) fn check_escalation(call: &AdmittedCall, command: &Command) -> Result<(), Status> {
     policy::check_escalation(&call.caller, command)
         .map_err(|why| error::status(Reason::PermissionDenied, why, &[]))

@@ -60,9 +60,9 @@ pub(super) async fn update(
     })
 }
 
-/// Lists the valid tokens that a revoked principal created, and any other identities that belong to the same person.
-/// Revoking a principal does not revoke these tokens, because applications may depend on them. It does not revoke the
-/// other identities either.
+/// Lists the access that remains after a principal is revoked: the valid tokens that the principal created, and any
+/// other identities of the same person. The tokens are not revoked automatically, because applications may depend on
+/// them.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
     let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);

@@ -1,4 +1,4 @@
-//! Lists, checks and ends sessions.
+//! Lists, checks and ends people's sign-in sessions.
 
 use std::time::Duration;
 

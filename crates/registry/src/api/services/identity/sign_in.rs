@@ -103,8 +103,8 @@ pub(super) async fn finish_device(
     parse::csr("csr_pem", &wire.csr_pem)?;
     check_code("token", &wire.token)?;
     let provider = provider(ctx).await?;
-    // Check that there is a quorum before polling the provider. The provider issues its tokens only once, so they
-    // would be lost if the session could not be stored.
+    // Read linearizably before polling the provider, to confirm that there is a quorum. Without a quorum the session
+    // cannot be stored, and the provider's tokens would be lost, because the provider issues them only once.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let confirmed = match provider.poll_device(&wire.token).await? {
         DevicePoll::Approved(confirmed) => *confirmed,
@@ -148,8 +148,8 @@ pub(super) async fn finish_browser(
 ) -> Result<v1::FinishBrowserSignInResponse, Status> {
     let flow = code_flow(ctx, &wire.token)?;
     // The OAuth `state` parameter is derived from `wire.token`, the secret in the browser's sign-in cookie. Without a
-    // cookie the secret is empty, and anyone can compute the matching `state`. Refuse an empty secret, or any browser
-    // without the cookie could pass this check.
+    // cookie the secret is empty, and anyone can compute the matching `state`. An empty secret must therefore be
+    // refused.
     if wire.token.is_empty() || flow.state() != wire.state {
         return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }

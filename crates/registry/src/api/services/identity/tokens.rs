@@ -16,8 +16,8 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// Creates a token. This call takes no request id. A request id lets a retry get the original response, but that
-/// response contains the token's secret, which the registry does not store.
+/// Creates a token. This call is not idempotent and takes no request id. The registry cannot replay the response to a
+/// retry, because it does not store the token's secret.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

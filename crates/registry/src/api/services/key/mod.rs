@@ -1,5 +1,6 @@
-//! KeyService: lists the keys, and stages changes to the key ring. A staged ring takes effect once every node has
-//! decrypted it. The node that receives a call contacts the key provider directly.
+//! KeyService: lists and changes the keys in the cluster's key ring. A changed ring is first staged, and takes effect
+//! once every node has decrypted it. The node that receives a call contacts the key provider (a file, Vault or AWS
+//! KMS) directly.
 
 mod list;
 mod stores;
@@ -238,8 +239,8 @@ impl KeyHandler {
             error => status::internal("making a key ring", &error),
         })?);
         let state = self.propose(call, common, Order::Stage { purpose, ring }).await?;
-        // If this call is a retry, it staged no new ring, and `generation` may not exist. Never return a higher
-        // generation than the State has.
+        // If this call is a retry, it staged no new ring, so there may be no ring with the number `generation`. In
+        // that case, return the State's latest generation.
         Ok(generation.min(state.keys.generation))
     }
 

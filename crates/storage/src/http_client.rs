@@ -1,7 +1,7 @@
 //! Configures `reqwest` for outbound requests: to S3, and to the registry's alert webhook.
 //!
-//! Requests follow `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`. They never follow a redirect, which could take
-//! a token or a backup elsewhere.
+//! Requests honour `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`. They never follow a redirect, because a
+//! redirect could send a token or a backup to another host.
 
 use std::error::Error;
 use std::io;
@@ -89,7 +89,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Classifies a `reqwest` error, or an error that has one among its causes.
+    /// Classifies a `reqwest` error, or an error that was caused by a `reqwest` error.
     pub fn new(server: &Url, error: &(dyn Error + 'static)) -> RequestError {
         let (host, port) = (server.host_str(), server.port_or_known_default());
         let server = format!("{}:{}", host.unwrap_or_default(), port.unwrap_or_default());

@@ -1,6 +1,7 @@
 //! Atomic file writes, encryption envelopes, and the object store (a folder or S3).
 //!
-//! `store`, `http_client`, `sink_tls` and `webhook` need the feature `object-store`, so that the client does not link an HTTP client.
+//! `store`, `http_client`, `sink_tls` and `webhook` need the feature `object-store`. The feature is optional so that
+//! Reeve's client library does not have to link an HTTP client.
 //! The module `backup` handles tenants' backups and pgBackRest's archives, and needs the feature `backup`.
 
 #[cfg(feature = "backup")]

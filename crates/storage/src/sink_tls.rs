@@ -109,7 +109,7 @@ impl ResolvesClientCert for Identity {
 }
 
 /// The public CAs and the host's CAs. The host's CAs come from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else from the
-/// system trust store. A container may have no CAs of its own.
+/// system trust store. The public CAs are built in, because a container may have no trust store.
 fn default_roots() -> RootCertStore {
     let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -156,7 +156,7 @@ pub fn private_key(pem: &str) -> Result<Zeroizing<String>, String> {
     }
 }
 
-/// Checks that a PEM text has a usable key, and a certificate for it.
+/// Checks that a PEM text has a usable private key and the matching certificate.
 pub fn check_identity(pem: &str) -> Result<(), String> {
     certified_key(pem).map(drop)
 }

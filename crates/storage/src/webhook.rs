@@ -1,7 +1,8 @@
 //! Posts messages that are signed according to [Standard Webhooks](https://www.standardwebhooks.com).
 //!
-//! The caller checks the URL against the allowed hosts. An [`Endpoint`] then connects to that host and to no other: it
-//! uses no proxy, follows no redirect, and refuses a name that resolves to a loopback or link-local address.
+//! The caller must check the URL against the hosts that an admin has allowed. An [`Endpoint`] then connects only to
+//! the URL's host. It uses no proxy, follows no redirect, and refuses a name that resolves to a loopback or link-local
+//! address.
 
 #[cfg(test)]
 mod tls_tests;

@@ -17,7 +17,7 @@ pub fn of<T: Serialize + ?Sized>(value: &T) -> Hash {
     of_large(value, || {})
 }
 
-/// Like `of`, but calls `between` after each piece of a large value, so that the caller can yield.
+/// Like `of`, but calls `between` periodically while it hashes a large value, so that the caller can yield the CPU.
 pub fn of_large<T: Serialize + ?Sized>(value: &T, between: fn()) -> Hash {
     let mut hasher = Hasher::new(between);
     match value.serialize(&mut hasher) {

@@ -71,11 +71,11 @@ number!(
     Revision
 );
 number!(
-    /// Fencing number of a group.
+    /// A group's fencing token. It increases, for example, when the group is fenced or begins to elect a new primary.
     Epoch
 );
 number!(
-    /// Grows with each move or swap of a database.
+    /// A counter that increases each time a tenant's database is moved or is swapped for another database.
     PlacementNumber
 );
 number!(
@@ -197,7 +197,8 @@ hex_id!(
     12
 );
 hex_id!(
-    /// A tenant; also the name of its database and of its group role.
+    /// A tenant. The id is also the name of the tenant's database, and of the PostgreSQL role to which its logins
+    /// belong.
     TenantId,
     "t_",
     12
@@ -245,7 +246,7 @@ hex_id!(
     16
 );
 hex_id!(
-    /// A join token's public half.
+    /// A join token. Unlike the token's secret, the id may be shown.
     TokenId,
     "",
     12

@@ -131,11 +131,12 @@ fn dashed(text: &str, max: usize) -> Result<(), WordError> {
     Ok(())
 }
 
-/// An external identifier of one tenant. The rare variants are boxed, so that they do not enlarge the enum.
+/// A value by which a request identifies its tenant, such as a domain. The rare variants are boxed, so that they do
+/// not enlarge the enum.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Claim {
-    /// The Host a browser asked for.
+    /// The domain in a request's `Host` header.
     Domain(Domain),
     /// The tenant's own short name.
     Slug(Slug),
@@ -225,7 +226,7 @@ pub enum Setting {
     Text(String),
 }
 
-/// The maximum number of labels. The same limit applies to settings.
+/// The maximum number of labels of one tenant. The same limit applies to its settings.
 pub const LABELS_MAX: usize = 64;
 
 /// An address range, written `10.1.0.0/16`; host bits must be zero.

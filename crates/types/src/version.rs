@@ -1,4 +1,5 @@
-//! The cluster versions, and the range of versions that this program supports.
+//! The cluster versions, and the range of versions that this program supports. A cluster's version decides which
+//! features and storage formats its nodes use.
 
 use std::fmt;
 
@@ -37,8 +38,8 @@ pub const OLDEST: u32 = 8;
 /// The version of a new cluster if its bootstrap command, `Found`, names no version.
 pub const FIRST: u32 = 1;
 
-// The three versions below predate `OLDEST`, but are still needed. Until a node has applied `Found`, its cluster
-// version is 0, so it writes the layouts from before these versions.
+// The three versions below predate `OLDEST`, but the code must still check for them. A node's cluster version is 0
+// until the node has applied `Found`. During that time, the node writes the formats that precede these versions.
 
 /// From this version on, a node's snapshot stores the registry's `State` in separately encoded pieces.
 pub const PIECES: u32 = 5;

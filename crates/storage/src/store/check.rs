@@ -8,7 +8,8 @@ use crate::backup::delete_folder;
 const CONTENT: &str = "written by `reeve backup store add`\n";
 
 impl Store {
-    /// Creates, reads, lists and deletes a small object as a backup does. `name` must be unique.
+    /// Tests the store by creating, reading, listing and deleting small objects in the folder `name`. That name must
+    /// be unique.
     ///
     /// With `multipart`, it also tests a multipart upload, which base backups use.
     pub async fn check(&self, name: &str, multipart: bool) -> Result<(), StoreError> {

@@ -1,8 +1,8 @@
 //! Uses a local folder as an object store.
 //!
-//! The folder is usually a mount. If it is unmounted during a backup, its path then refers to the empty mount point on
-//! the host's own disk. Writes to that path would succeed, but the data would be missing from the store. So a store
-//! writes only to the folder that it opened.
+//! The folder is usually a mounted file system. If it is unmounted during a backup, its path then refers to the empty
+//! mount point on the host's own disk. Writes to that path would succeed, but the data would be missing from the
+//! store. To prevent this, the store keeps the folder open, and checks that the path still refers to that open folder.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};

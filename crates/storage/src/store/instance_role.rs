@@ -121,8 +121,8 @@ fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
     }
 }
 
-/// Wraps a credential provider. It reports the provider's failures as missing credentials, so that the operator does
-/// not suspect the store.
+/// Wraps a credential provider, and reports its failures as missing credentials. Otherwise the failures would look
+/// like errors of the S3 store.
 #[derive(Debug)]
 struct InstanceRole {
     keys: AwsCredentialProvider,

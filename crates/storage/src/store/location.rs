@@ -49,7 +49,7 @@ impl Location {
         Ok(Location::Bucket { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
 
-    /// Splits off the last path segment: returns the parent and that name.
+    /// Returns the parent location and the last segment of the path.
     pub fn split(&self) -> Option<(Location, String)> {
         match self {
             Location::Folder(path) => {

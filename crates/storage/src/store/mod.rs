@@ -1,6 +1,6 @@
 //! Opens an object store, which is a local folder or a prefix in an S3 bucket, and uploads to it.
 //!
-//! Error messages name the settings as `backup.s3.*`, the section in which a server's configuration holds them.
+//! Error messages refer to the S3 settings by their keys in a server's configuration file, `backup.s3.*`.
 
 #[cfg(feature = "backup")]
 mod check;
@@ -140,9 +140,11 @@ impl Store {
         Upload::new(self.objects.clone(), path)
     }
 
-    /// Aborts each unfinished upload for whose name `is_abandoned` returns true. Returns how many uploads were aborted.
+    /// Aborts each unfinished upload if `is_abandoned` returns true for its name. Returns the number of aborted
+    /// uploads.
     ///
-    /// Every such name must start with `name_prefix`, because in a bucket only the uploads with that prefix are listed.
+    /// In a bucket, only the uploads whose names start with `name_prefix` are examined, so the prefix must cover every
+    /// abandoned upload.
     pub async fn abort_uploads(
         &self,
         name_prefix: &str,

@@ -27,7 +27,7 @@ pub enum ObjectLock {
 pub enum Put {
     /// The object holds the given bytes, written by this call or an earlier one.
     Stored,
-    /// An object of this name already exists with different content, and was not changed. Holds the existing content.
+    /// An object of this name already exists with different content, and was not changed. The field is that content.
     Conflict(Bytes),
 }
 

@@ -17,8 +17,8 @@ use url::Url;
 use super::upload::PART_BYTES;
 use crate::http_client::{self, RequestError};
 
-/// The number of bytes that an upload must send within one timeout period. Large uploads need a longer timeout,
-/// because `reqwest`'s timeout includes the time to send the body.
+/// The configured timeout applies to a request body of up to this size. A larger upload gets a longer timeout, because
+/// `reqwest`'s timeout includes the time to send the body.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 /// The maximum size of a listing or an error response. The size of a downloaded object is not limited.
 const PAGE_BYTES_MAX: usize = 16 << 20;

@@ -42,7 +42,7 @@ impl Upload {
         }
     }
 
-    /// Appends bytes, and sends each part that is full.
+    /// Appends bytes to the object. A part is sent whenever `PART_BYTES` have been buffered.
     pub async fn put(&mut self, piece: Bytes) -> Result<(), StoreError> {
         let mut rest = piece;
         while !rest.is_empty() {

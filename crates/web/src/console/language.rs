@@ -48,7 +48,7 @@ impl Language {
         }
     }
 
-    /// The other language, and its name in that language.
+    /// The other of the two languages, and its native name.
     pub(super) fn other(self) -> (Language, &'static str) {
         match self {
             Language::English => (Language::Vietnamese, "Tiếng Việt"),

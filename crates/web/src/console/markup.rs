@@ -280,7 +280,7 @@ pub fn section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
     Markup::of(&Section { width: "full", title: title.as_ref(), aside, body })
 }
 
-/// A card that shares its row with the next one on a wide screen.
+/// A half-width card. On a wide screen, two such cards share a row.
 pub fn half_section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
     Markup::of(&Section { width: "half", title: title.as_ref(), aside, body })
 }

@@ -157,8 +157,8 @@ fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status
         return Redirect::to(&Destination::parse(&address.path).after(&Notice::Ended.page())).into_response();
     }
     let mut page = Page::failed(address, status);
-    // Keep refreshing unless permission was denied, because the error may be transient. For example, a new operation
-    // is not found until this node has applied the command that created it.
+    // The error may be transient, so make the browser refresh the error page, unless permission was denied. For
+    // example, a new operation is not found until this node has applied the command that created it.
     if matches!(work, Work::Page(_)) && status.code() != Code::PermissionDenied {
         page.refresh_ms = 5_000;
     }

@@ -133,9 +133,10 @@ impl Change for RevokeToken {
     }
 }
 
-/// Returns the expiry time of the API token named in the URL path, or an empty string if there is no such token. API
-/// tokens have no id, so the form identifies the token by its expiry time. A different expiry time shows that the
-/// token has been replaced by a new token with the same name.
+/// Returns the expiry time of the API token named in the URL path, or an empty string if there is no such token.
+///
+/// A token can be replaced by a new token with the same name while the form is open. API tokens have no id, so the
+/// form uses the expiry time to detect such a replacement.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let listed = paging::all(|page_token| async move {
         let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };

@@ -129,9 +129,9 @@ pub struct Attempt {
     pub validate_only: bool,
     /// The value of [`Dialog::name_to_type`]. Unless this is a dry run, the user has already typed this name.
     pub confirm: String,
-    /// The value of [`Dialog::subject`]. Pass this id to the API instead of the name in the URL path. The name was
-    /// looked up in this node's copy of the registry, which may be stale. On the leader, the name may already belong
-    /// to another object.
+    /// The value of [`Dialog::subject`]. Pass this id to the API instead of the name in the URL path. The dialog
+    /// looked up the name in this node's copy of the registry, which may be stale. On the leader, the name may already
+    /// belong to a different object than the one that the user saw.
     pub subject: String,
 }
 
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_post_with_the_typed_name_makes_the_change() {
+    async fn a_change_needs_a_post_and_the_correct_confirmation_name() {
         for (form, is_post, expected, dry_runs) in [
             ("step=run&confirm=cho-ray", false, "Review", vec![]),
             ("step=edit&reason=kept", true, "value=\"kept\"", vec![]),
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_never_read_as_an_option() {
+    fn a_value_that_starts_with_a_dash_is_joined_to_its_option() {
         let options = [("--reason", "--force"), ("--to", ""), ("--as", "b")];
         assert_eq!(arguments(&["restore", "a"], &options), ["restore", "a", "--reason=--force", "--as", "b"]);
     }

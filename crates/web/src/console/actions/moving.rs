@@ -1,4 +1,5 @@
-//! Moves a tenant to another group, and requests the final switch of an online move.
+//! Moves a tenant to another group. Also requests the last step of an online move, which switches the tenant to the
+//! copy of its database.
 
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;

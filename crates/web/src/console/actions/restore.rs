@@ -36,9 +36,9 @@ impl Change for Restore {
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;
-        // Offer a point-in-time restore if the group supports it, or if the tenant has restorable time ranges. The
-        // second condition matters for a tenant that was moved: its former group's WAL archive may still provide time
-        // ranges.
+        // Offer a point-in-time restore if the group supports it, or if the tenant has restorable time ranges. A
+        // tenant that was moved may have such ranges even if its current group lacks support, because the former
+        // group's WAL archive may remain.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
         choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
@@ -128,8 +128,8 @@ impl Change for Undo {
         let title = visit.fill("Undo the restore of {}", &[&tenant.slug]);
         Ok(Dialog {
             name_to_type: Some(tenant.slug.clone()),
-            // Tie the form to the kept database that the user was shown. Otherwise, submitting the form after another
-            // restore or undo would bring back a different database.
+            // The form is valid only for the replaced database that the user was shown. Otherwise, submitting the
+            // form after another restore or undo would bring back a different database.
             subject: kept.name.clone(),
             ..about(&tenant, title, effect, visit.t("Undo the restore"))
         })

@@ -65,8 +65,8 @@ impl Change for Signal {
 }
 
 impl Signal {
-    /// Builds the request from the form. Fails if the form does not identify a session. For a cancellation, the form
-    /// must also identify the statement.
+    /// Builds the request from the form. Fails if the form does not identify a session. To cancel a statement, the
+    /// form must also have the statement's start time.
     fn request(self, visit: &Visit, tenant_id: &str) -> Result<v1::CancelSessionRequest, Status> {
         let incomplete = || {
             Status::invalid_argument(

@@ -68,12 +68,13 @@ impl Change for Edit {
     }
 }
 
-/// Three versions of the text of one form field. `typed` is the text that the user has entered.
+/// The state of one form field.
 struct Entry {
     /// The tenant's current value.
     current: String,
     /// The tenant's value when the form was opened.
     shown: String,
+    /// The text that the user has entered.
     typed: String,
 }
 
@@ -167,7 +168,7 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
 }
 
 /// Parses the labels, one `name=value` per line. If a line matches an existing label, that label is reused without
-/// parsing. So an existing label stays intact even if its name contains `=` or spaces.
+/// parsing. Parsing could alter a label whose name contains `=` or spaces.
 fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(String, String)>, Status> {
     let mut labels = Vec::new();
     for line in filled_lines(typed) {
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_edit_keeps_hidden_claims_and_its_command_names_only_the_differences() {
+    fn an_edit_keeps_hidden_claims_and_its_command_lists_only_the_changes() {
         let mut old = v1::Tenant {
             slug: "cho-ray".to_owned(),
             display_name: "Chợ Rẫy".to_owned(),

@@ -55,7 +55,7 @@ pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivit
     Ok(response.into_inner().members)
 }
 
-/// Renders a notice that a member was not checked. Renders nothing if `why` is empty.
+/// Renders a "not checked" notice for a group member whose data is unavailable. Renders nothing if `why` is empty.
 pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str) -> Markup {
     match why {
         "" => nothing(),
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unchecked_section_is_never_shown_as_empty() {
+    fn a_section_whose_data_is_unavailable_shows_the_reason() {
         let visit = Visit::with_role(Role::Operator, "");
         let silent = v1::MemberActivity { error: "the reason".to_owned(), ..Default::default() };
         let partial = v1::MemberActivity {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_statement_is_cut_between_characters() {
+    fn a_long_statement_is_truncated_at_a_character_boundary() {
         let shown = statement(&"ệ".repeat(500)).to_string();
         assert!(shown.matches('ệ').count() == 400 && shown.contains('…'), "{shown}");
     }

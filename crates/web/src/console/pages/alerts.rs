@@ -28,7 +28,8 @@ pub(super) fn are_visible(visit: &Visit) -> bool {
     visit.may(Action::ReadAlert) && visit.sees_fleet()
 }
 
-/// All matching alerts: open before resolved, then critical first, then newest first.
+/// All matching alerts. Open alerts come first, sorted by severity and then newest first. Resolved alerts follow, most
+/// recently resolved first.
 pub async fn list(visit: &Visit, request: v1::ListAlertsRequest) -> Result<Vec<v1::Alert>, Status> {
     let request = &request;
     let listed = paging::all(|page_token| async move {

@@ -20,7 +20,7 @@ pub struct Sso {
     pub client_id: String,
     /// A file with the client's secret. The file is read for each sign-in. Empty: a public client.
     pub client_secret_file: PathBuf,
-    /// The client id for `reeve login`. Set it to the same value as `client_id` to use that client without its secret.
+    /// The client id for `reeve login`. If it equals `client_id`, `reeve login` does not use `client_secret_file`.
     /// Empty: `reeve login` uses `client_id` and `client_secret_file`, like the console.
     pub cli_client_id: String,
     /// A file with the secret of `cli_client_id`. Empty: a public client.
@@ -38,7 +38,7 @@ pub struct Sso {
     pub ca_file: PathBuf,
     /// The scopes to request, separated by spaces. Some providers need `groups` and `offline_access` as well.
     pub scopes: String,
-    /// The claim that a person's principal is named after.
+    /// The claim whose value becomes the name of a person's principal.
     pub name_claim: String,
     /// The claim that lists a person's groups. Use dots to name a nested claim, as in `realm_access.roles`.
     pub groups_claim: String,
@@ -89,7 +89,7 @@ impl Sso {
 
     /// The role for a person with these groups and this verified e-mail address.
     pub fn role(&self, groups: &[String], email: Option<&str>) -> Option<Role> {
-        // Compare as ASCII: Unicode case folding would let a look-alike address match.
+        // Ignore only ASCII case. With Unicode case folding, an address with look-alike characters could match.
         let is_own = |mapped: &String| email.is_some_and(|email| email.eq_ignore_ascii_case(mapped));
         let found = self.mapping().into_iter().find(|(_, mapped, emails)| {
             mapped.iter().any(|group| groups.contains(group)) || emails.iter().any(is_own)

@@ -52,8 +52,8 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation is postponed"),
     };
-    // Evaluate again. Only after leadership is confirmed is the State certain to include every command that earlier
-    // leaders committed.
+    // Evaluate again. Before leadership was confirmed, the `State` may have lacked commands that earlier leaders
+    // committed.
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
@@ -93,8 +93,8 @@ async fn news(
     let liveness = node.liveness.own();
     let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
     let mut counted = std::mem::take(census);
-    // The evaluation may read every tenant, so it runs on a blocking thread. The thread keeps normal priority,
-    // because it holds the lock on the database statistics, and API calls wait for that lock.
+    // The evaluation may read every tenant, so it runs on a blocking thread. Do not lower that thread's priority: it
+    // holds the lock on the database statistics, and API calls wait for that lock.
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {

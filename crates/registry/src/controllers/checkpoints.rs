@@ -24,7 +24,7 @@ const EVERY: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(120);
-/// Expiry runs rarely, because it lists every object in the store.
+/// How often expired records are removed. The interval is long, because the removal lists every object in the store.
 const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
@@ -100,8 +100,8 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
     let writer = Writer::open(&opened.store, &signer).await.with_context(in_store)?;
     audit_log::presence::record_lost_checkpoint(node).await.map_err(|why| anyhow!(why))?;
     audit_log::chain::commit_heads(node).await.map_err(|why| anyhow!(why))?;
-    // Confirm leadership first. A deposed leader could otherwise sign an older State after its successor has signed a
-    // newer one.
+    // Confirm leadership before signing. Otherwise a former leader could sign a checkpoint of an outdated `State`,
+    // after the new leader has already signed a newer checkpoint.
     policy::for_controller(&node.consensus).await?;
     let state = node.consensus.published().state.clone();
     let archive = node.archive.clone();

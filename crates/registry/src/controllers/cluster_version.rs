@@ -1,4 +1,4 @@
-//! Raises the cluster version once every member runs a binary that supports the next version.
+//! Raises the cluster version once every registry node runs a binary that supports the next version.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// If the version cannot be raised, logs the reason. `waits` remembers the reason that was logged last, so that the
+/// Raises the version if possible, and otherwise logs the reason. `waits` holds the last logged reason, so that the
 /// same reason is not logged in every round.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     let published = node.consensus.published();

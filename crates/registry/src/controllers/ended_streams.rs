@@ -1,6 +1,7 @@
-//! Removes change streams that have ended, together with their secrets. Runs on the leader only. Normally such a
-//! stream is kept until its sink has received a final event. This controller removes the stream if that event is not
-//! delivered in time.
+//! Cleans up change streams that have ended. Runs on the leader only.
+//!
+//! An ended stream and its secrets are normally kept until the sink has received the stream's final event. If that
+//! event is not delivered in time, this controller removes the stream and its secrets.
 
 use std::time::Duration;
 

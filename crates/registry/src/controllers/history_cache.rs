@@ -1,5 +1,5 @@
-//! Briefly caches the load history that agents report, so that a page that refreshes itself does not query the agents
-//! each time.
+//! Briefly caches the load history that agents report. Without the cache, an auto-refreshing console page would query
+//! the agents on every refresh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A full cache takes about 23 MB. While the cache is full, new answers are not cached.
 const ENTRIES_MAX: usize = 1_000;
 
-/// The data points of a member's load history, or `None` if the member did not send them in time. All callers wait for
-/// the same answer.
+/// A future that yields the data points of a member's load history, or `None` if the member did not send them in time.
+/// The future is shared, so concurrent callers cause only one request.
 type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
 /// A group member and one of its tenants. If the tenant is `None`, the entry covers all of the member's tenants.
 type Key = (Name, Option<TenantId>);

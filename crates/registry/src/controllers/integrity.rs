@@ -1,7 +1,8 @@
 //! Holds the integrity reports of group members, and the pending requests for integrity checks. When a member reports
-//! data corruption, records it in the State.
+//! data corruption, this controller records the corruption in the `State`.
 //!
-//! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
+//! The reports and requests are kept only in the leader's memory. After a change of leader, agents report again within
+//! seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

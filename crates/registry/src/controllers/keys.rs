@@ -20,8 +20,8 @@ use crate::policy::{self, Intent};
 /// for reads.
 const EVERY: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a pass over all secrets, if the pass re-encrypted any. The pause is short, because a request that
-/// was in flight during the rotation may still add a secret that is encrypted with the old key.
+/// How soon to scan all secrets again if the last scan re-encrypted some. Another scan is needed because a request
+/// that was in flight during the rotation may still add a secret that is encrypted with the old key.
 const RESCAN_SOON: Duration = Duration::from_secs(1);
 const RESCAN: Duration = Duration::from_secs(20);
 const SCHEDULE_RETRY: Duration = Duration::from_secs(60);

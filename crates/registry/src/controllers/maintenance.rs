@@ -1,4 +1,5 @@
-//! Advances maintenance runs, on the leader only: starts work on waiting tenants, and tracks their integrity checks.
+//! Drives each maintenance run: starts the work for its waiting tenants, and tracks their integrity checks. Only the
+//! leader does this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Asks a group's members to run each integrity check that has not been requested yet, or whose request was lost.
-/// Returns the checks that have ended.
+/// Tracks the running integrity checks, and returns the checks that have ended. If a tenant's check has not been
+/// requested yet, or the request was lost, sends a request to every member of the tenant's group.
 fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -> Vec<EndCheck> {
     let before = std::mem::take(requested);
     let mut ended = Vec::new();

@@ -88,8 +88,8 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
             round = Round::Failed;
         }
     }
-    // A command that is no longer due when it is applied leaves the revision unchanged. If the revision did not
-    // change, count the round as failed, so that the loop pauses before it plans the same commands again.
+    // If the revision is unchanged, the commands had no effect, because they were no longer due when they were
+    // applied. Count such a round as failed, so that the loop pauses before it plans the same commands again.
     match context.consensus.published().state.revision > state.revision {
         true => round,
         false => Round::Failed,

@@ -3,8 +3,9 @@
 //! ```text
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
 //! ```
-//! A controller only proposes commands. There are two exceptions: `checkpoints` also writes to the audit store, and
-//! `sessions` calls the identity provider. In audit records, the controllers appear as the actor `pilot`.
+//! Most controllers act only by proposing Raft commands. The exceptions are `checkpoints`, which also writes to the
+//! audit store, and `sessions`, which calls the identity provider. In audit records, the controllers appear as the
+//! actor `pilot`.
 
 mod alerts;
 mod backups;

@@ -1,5 +1,6 @@
-//! Ends a step's attempt when that attempt times out. Also starts a queued operation if the operations ahead of it are
-//! only waiting for unresponsive agents.
+//! Keeps operations from getting stuck. If an attempt to run a step times out, this controller ends the attempt. If a
+//! queued operation is blocked only by operations that wait for unresponsive agents, this controller starts the queued
+//! operation.
 //!
 //! In all other cases, an operation advances when an agent reports progress.
 

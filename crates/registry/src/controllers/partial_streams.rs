@@ -8,8 +8,8 @@ use reeve_domain::stream::cdc::report::Observations;
 use reeve_domain::stream::cdc::status;
 
 /// For each partial stream, adds the stream's tenant to the `StreamDown` alert of the tenant's group. A group has only
-/// one alert of this kind. If the alert was already raised for streams that send nothing at all, its detail text is
-/// kept.
+/// one such alert, which also covers streams that are completely down. If `found` already has the alert, its detail
+/// text is kept.
 pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     for view in status::views(state, None) {
         if view.status(observations, now).is_partial() {

@@ -22,8 +22,8 @@ use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(100);
-/// The timeout of a proposal. It is long, because giving up early would only queue the same transition again behind the
-/// first proposal.
+/// The timeout of a proposal. A shorter timeout would not help: the retry would propose the same transition, and would
+/// have to wait for the first proposal anyway.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the leader waits for commits before it responds to a member's report. The wait is short, because the
 /// response renews a lease and must not be held up by a slow disk.
@@ -151,7 +151,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
             Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate { target: target.clone() },
-            // The member's agent gets the order to restart in the response to a heartbeat.
+            // A restart needs no transition. The registry requests it in the response to the agent's heartbeat.
             Step::Restart(_) => return None,
         },
         Decision::Wait(_) => return None,

@@ -38,14 +38,15 @@ pub struct ReplicationTracker {
 
 struct TermReports {
     term: u64,
-    /// When this node noticed that it is the leader. Every lease that an earlier leader granted began before this time.
+    /// When this node noticed that it is the leader. Earlier leaders can have granted a lease to a primary only before
+    /// this time.
     since: Instant,
     members: BTreeMap<Name, LastReport>,
 }
 
 struct LastReport {
     arrived: Instant,
-    /// Since when the member has continuously reported its current role.
+    /// When the member started to report its current role. A pause in its reports resets this time.
     role_since: Instant,
     report: Report,
     details: ReportDetails,
@@ -57,7 +58,8 @@ struct LastReport {
 #[derive(Clone, Copy, Debug)]
 pub struct Receipt {
     pub term: u64,
-    /// Whether a lease may be granted. If so, the planner counts the lease from this report's arrival.
+    /// Whether the member may get a lease to act as the primary. For the failover planner, that lease starts when this
+    /// report arrives.
     pub renews_lease: bool,
 }
 
@@ -106,8 +108,10 @@ impl ReplicationTracker {
         self.in_this_term(|memory| memory.term)
     }
 
-    /// The leader's view of a group. A caller must read the State first and call this afterwards. The view then
-    /// includes every lease that was granted before the caller read the State.
+    /// Returns the reports and the lease age of a group, or `None` if this node is not the leader.
+    ///
+    /// Read the `State` before calling this function. In that order, the result includes every lease that was granted
+    /// before the `State` was read.
     pub fn view(&self, group: &Group) -> Option<LeaderView> {
         let mut view = self.in_this_term(|memory| memory.view(group, Instant::now()))?;
         let state = &self.consensus.published().state;

@@ -1,5 +1,5 @@
-//! Rechecks open sessions with the identity provider. Only the leader runs the checks, because a refresh token may
-//! work only once.
+//! Rechecks open sign-in sessions with the identity provider. Each check uses the session's refresh token. Such a
+//! token may be valid for only one use, so only the leader runs the checks.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

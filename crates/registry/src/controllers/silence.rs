@@ -1,4 +1,5 @@
-//! Detects members that have stopped sending heartbeats, and records them in the State. Runs on the leader only.
+//! Detects group members that have stopped sending heartbeats, and marks these members as unresponsive in the `State`.
+//! Runs on the leader only.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Holds agents' usage reports, and the requests about database activity ("questions") that are queued for agents.
 //! Also records in the State which groups are short of resources, such as disk space.
 //!
-//! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
+//! The reports and questions are kept only in the leader's memory. After a change of leader, agents report again
+//! within seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! Points at which a test can pause a change of keys, in order to kill the node at that moment.
 //!
-//! Pausing requires the feature `mutants` and the environment variable `REEVE_HOLD=FOLDER`. The file `at` in that
-//! folder names the point, and the node creates the file `here` when it reaches that point.
+//! Pausing requires the feature `mutants` and the environment variable `REEVE_HOLD=FOLDER`. The test writes the name
+//! of a point to `FOLDER/at`. When the node reaches that point, it creates `FOLDER/here` and pauses.
 
 #[cfg(not(feature = "mutants"))]
 pub fn at(_moment: &str) {}
 
-/// Blocks the thread for as long as the file `at` names this point.
+/// Blocks the thread for as long as `FOLDER/at` contains `moment`.
 #[cfg(feature = "mutants")]
 pub fn at(moment: &str) {
     let Some(folder) = std::env::var_os("REEVE_HOLD").map(std::path::PathBuf::from) else {

@@ -91,8 +91,8 @@ pub(super) async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<
 }
 
 impl Follower {
-    /// Brings this node's keys in line with `keys`. Does nothing and returns false if a ring on disk is newer than
-    /// `keys`, which happens while the node replays its log.
+    /// Updates this node's keys to match `keys`. While the node replays its Raft log, a ring on disk can be newer than
+    /// `keys`. In that case, this function does nothing and returns false.
     fn step(&mut self, keys: &Keys) -> bool {
         let on_disk = |name| saved::read(&self.data_dir, name).ok().flatten().map(|ring| ring.generation);
         let (active, pending) = (on_disk(ACTIVE), on_disk(PENDING));

@@ -1,4 +1,5 @@
-//! Regularly decrypts the key ring through its provider, and reports if a restart of this node would fail.
+//! Regularly checks that the key provider can still decrypt the key ring, and reports any failure. The node needs the
+//! provider at startup, so a failure means that a restart would fail.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,8 +19,8 @@ const EVERY: Duration = Duration::from_secs(60);
 const WHILE_FAILING: Duration = Duration::from_secs(10);
 /// The delay between two nodes' checks, so that each node sees the previous node's result.
 const STAGGER: Duration = Duration::from_secs(3);
-/// If at least this many nodes are failing the check, the other nodes skip it. This limits failed logins: each check
-/// may log in to Vault, and Vault locks an AppRole after five refused logins.
+/// If the check fails on this many nodes, the remaining nodes skip it. The purpose is to limit failed logins. Each
+/// check may log in to Vault, and Vault locks an AppRole after five refused logins.
 const FAILING_MAX: usize = 3;
 /// The minimum time before a changed error text is reported. The text may differ on every check, and each report adds
 /// a record to the audit log.

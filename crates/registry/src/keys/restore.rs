@@ -33,8 +33,9 @@ pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Resu
     Ok(Some(newest))
 }
 
-/// Re-encrypts every secret with the current key. This is needed because the key of a secret may have been retired
-/// after the backup was taken. The newest ring does not contain retired keys.
+/// Re-encrypts every secret with the current key. A secret in the backup may be encrypted with a key that has since
+/// been retired. The restored cluster could not decrypt such a secret, because the newest ring does not contain
+/// retired keys.
 pub fn finish(ring: &KeyRing, state: &mut State, newest: Option<Arc<Ring>>) -> Result<(), Error> {
     let current = ring.kid();
     let mut after = None;

@@ -25,8 +25,8 @@ impl AppliedSink for ChangeSink {
         };
         let (count, first, last) = (changes.len() as u64, first.revision, last.revision);
         if let Err(error) = self.archive.write_all(changes) {
-            // The changes are not lost. The log is truncated only after a snapshot, and a snapshot first needs
-            // `make_durable` to succeed. That call fails while the archive cannot be written.
+            // The changes are not lost, because they stay in the Raft log. The log is truncated only after a
+            // snapshot, and `make_durable` prevents snapshots while the archive cannot be written.
             error!(%error, %first, %last, "cannot send applied changes to the archive");
         }
         self.metrics.audit_records.inc_by(count);

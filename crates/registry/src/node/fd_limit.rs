@@ -4,13 +4,14 @@ use reeve_pki::RESERVED_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// The number of descriptors reserved for the log, snapshots, the archive and peer connections. A node cannot run
-/// without these descriptors. The number also covers the extra connections that the API listener accepts from agents
-/// and nodes after it has reached its limit.
+/// The number of reserved descriptors. A node needs 512 for the Raft log, snapshots, the archive and peer connections.
+/// `RESERVED_MAX` more are for agents and nodes, which may still connect to the API when its connection limit is
+/// reached.
 const KEPT: usize = 512 + RESERVED_MAX;
 
 /// Raises the open-file limit to its maximum. Returns how many API connections fit within that limit, at most
-/// `wanted`. The web listener gets `for_web` descriptors, or a quarter of the limit if that is less.
+/// `wanted`. The calculation sets aside `for_web` descriptors for the web listener, but no more than a quarter of the
+/// limit.
 pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

@@ -49,7 +49,7 @@ use crate::{api, backup, notify};
 use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 
 /// Runs until a signal arrives, then transfers leadership and finishes the calls in progress. Consensus and the peer
-/// listener run on the runtime `home`.
+/// listener run on the tokio runtime that is passed as `home`.
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     rejoin::check(&config.data_dir)?;
     let node_id = node_id(&config)?;

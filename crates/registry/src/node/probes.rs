@@ -17,7 +17,7 @@ use crate::NodeContext;
 /// A node that has had no contact with a quorum for this long is not ready.
 pub(crate) const STALENESS_MAX: Duration = Duration::from_secs(5);
 
-/// Prometheus chooses its parser by the content type.
+/// The content type of /metrics. Prometheus uses the content type to choose its parser.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The node, and a token that is cancelled when its shutdown begins.

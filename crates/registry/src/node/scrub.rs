@@ -15,13 +15,13 @@ use crate::NodeContext;
 use crate::archive::CheckCursor;
 use crate::config::Scrub;
 
-/// The delay before the archive is checked after a read has found damage. Callers retry failed reads soon, and the
-/// delay lets those retries share one check.
+/// When a read finds damage, the archive is checked after this delay. Callers soon retry the failed read, and without
+/// the delay each retry could trigger another check.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed archive check. A check can fail on a full disk, for example.
 ///
-/// Until the first check has finished, a lookup cannot return "not found", because the missing item may have been lost
-/// to damage. The pause is short so that this period ends soon.
+/// The pause is short because lookups depend on the first check. Until that check has finished, a lookup that finds
+/// nothing returns an error instead of "not found", as the item may have been lost to damage.
 const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
 /// Scrubs regularly until `stop` is cancelled.

@@ -1,4 +1,4 @@
-//! Graceful shutdown, which takes only as long as the work in flight.
+//! Shuts a node down gracefully. The node stops as soon as the work in flight has finished.
 //!
 //! ```text
 //! transfer leadership ─► refuse new calls, end streams ─► finish calls in progress ─► close peer streams
@@ -55,10 +55,9 @@ pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Durati
     if !parts.loops.ended(limit).await {
         warn!("stopping: a background task did not finish in time");
     }
-    // An archive that is not open yet needs no flush, because its buffered changes are still in the Raft log. Only a
-    // snapshot removes entries from the log, and the node takes no snapshot until the changes are flushed. The node
-    // may have installed a snapshot from the leader, though. In that case, it fetches the missing changes from a peer
-    // after its next start.
+    // An archive that is not open yet needs no flush, because the node recovers the buffered changes at its next
+    // start. Normally they are still in the Raft log, which is truncated only after a flush and a snapshot. If a
+    // snapshot from the leader has replaced the log, the node fetches the changes from a peer.
     if node.archive.is_open() {
         let flushed = node.archive.flush_durable();
         flushed.context("the archive was not flushed")?;

@@ -123,7 +123,7 @@ async fn round(
     }
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| DeliveryError::NoLeader(error.to_string()))?;
-    // Read the State again, because after the confirmation it includes every delivery that earlier leaders committed.
+    // Read the `State` again. With leadership confirmed, it includes every delivery that earlier leaders committed.
     let published = node.consensus.published();
     let state = &published.state;
     let Some((through, next)) = next(state) else {
@@ -188,10 +188,11 @@ impl DeliveryProgress {
     }
 }
 
-/// The earliest revision with undelivered alerts, and those alerts.
+/// Returns the earliest revision that has undelivered alerts, together with those alerts.
 ///
-/// If no delivery was ever recorded, returns the preceding revision and no alerts instead. The caller commits that
-/// revision as delivered, which turns on delivery tracking in the State.
+/// The `State` tracks deliveries only after a first revision has been committed as delivered. If that has not happened
+/// yet, this function returns the revision before the first alert, and no alerts. The caller commits that revision,
+/// which turns tracking on.
 ///
 /// Tracking must be on before the first alert is sent. Without tracking, only open alerts count as undelivered. If an
 /// alert was sent and then resolved before tracking began, the webhook might never receive the resolution.

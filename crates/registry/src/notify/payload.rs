@@ -45,8 +45,10 @@ struct PayloadAlert {
     fingerprint: String,
 }
 
-/// Builds the notification for one alert. The group key includes every label, so each alert forms a group of its own.
-/// The receiver therefore does not resolve other alerts when this alert resolves.
+/// Builds the notification for one alert.
+///
+/// Receivers use `groupKey` to combine alerts, and may resolve a whole Alertmanager group at once. The key includes
+/// every label, so that each alert has its own key and resolves separately.
 pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let kind = alert.kind.name();
     let labels = LabelMap::from([

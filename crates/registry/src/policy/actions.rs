@@ -11,9 +11,10 @@ use reeve_proto::Rpc;
 
 const READ: &str = "read";
 const CHANGE: &str = "change";
-/// The actions that can destroy a tenant's data or backups. Some calls are destructive only with certain arguments.
-/// Such a call's own action is not in this group. When the call has those arguments, it is also checked as a second
-/// action, which is in this group.
+/// The actions that can destroy a tenant's data or backups.
+///
+/// A call that is only sometimes destructive has two actions. For example, `tenant.migrate` is not in this group. A
+/// migration that drops data is also checked as `tenant.drop_data`, which is in this group.
 const DESTROY: &str = "destroy";
 /// The actions that give the caller a tenant's data.
 pub(super) const DATA: &str = "data";
@@ -138,9 +139,9 @@ fn row(rpc: Rpc) -> Row {
             change(ChangeTenant, "credential.rotate", "rotate the password of {}"),
 
         Rpc::CdcGetStream | Rpc::CdcListStreams => plain(ReadTenant),
-        // Creating a stream discloses every row, as an export does. Editing a stream can send it to another sink or
-        // remove its masking. Both calls therefore need the export permission. The other stream calls only affect a
-        // sink that was already allowed.
+        // Creating or editing a stream needs the export permission. A new stream discloses every row, and an edit can
+        // redirect a stream to another sink or remove its masking. The other stream calls cannot send data to a new
+        // sink.
         Rpc::CdcCreateStream =>
             Row::new(ExportTenant, "cdc.create", &[CHANGE, DATA], "stream every change of {} to a sink"),
         Rpc::CdcUpdateStream =>
@@ -180,7 +181,8 @@ fn row(rpc: Rpc) -> Row {
         Rpc::GroupRestartGroup => change(ChangeGroup, "group.restart", "restart the group of {}"),
         Rpc::GroupManageReplication =>
             change(ChangeGroup, "group.set_replication", "change the replication of {}"),
-        // A longer limit extends certificate lifetimes and delays revocations, so this call needs `ChangeCluster`.
+        // This call needs `ChangeCluster`, because a longer offline limit extends certificate lifetimes and delays
+        // revocations.
         Rpc::GroupSetOfflineLimit =>
             change(ChangeCluster, "group.set_offline_limit", "change how long the group of {} may work offline"),
 

@@ -25,8 +25,8 @@ pub struct Caller {
     pub(super) sign_in: Option<Arc<SignIn>>,
 }
 
-/// The result of authenticating an API token or a session. It is forwarded to the leader as part of the caller's
-/// identity.
+/// The result of authenticating an API token or a session. When a node forwards a call to the leader, it sends this
+/// value as part of the caller's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {
@@ -64,7 +64,7 @@ impl Caller {
         self.sign_in.as_ref().map_or(&[], |sign_in| sign_in.groups.as_slice())
     }
 
-    /// When the identity provider confirmed the person. `None` for API tokens, for enrolled certificates, and for
+    /// When the identity provider authenticated the person. `None` for API tokens, for enrolled certificates, and for
     /// browser sessions started with an enrolled certificate.
     pub fn signed_in(&self) -> Option<Stamp> {
         self.sign_in.as_ref()?.at

@@ -59,8 +59,8 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
 
 /// Checks whether the holder of a token or a session may make this call. The error explains a refusal.
 pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
-    // Control of the key provider or the recovery key would let the caller decrypt a snapshot, and so obtain the CA's
-    // key.
+    // These calls could give permanent access. A caller who chooses the key provider or the recovery key can decrypt
+    // a snapshot, which contains the CA's key.
     if matches!(rpc, Rpc::KeySetKeyProvider | Rpc::KeySetRecoveryKey) {
         return Err(
             "a session or an API token cannot choose what protects the keys; use an enrolled admin's certificate",

@@ -1,7 +1,7 @@
 //! Searches the files that a migration or a rollout would run for statements that drop data. Such a statement is
 //! called a loss.
 //!
-//! The registry parses the files itself, because it cannot trust the client that pushes them to flag the losses.
+//! The registry parses the files itself. The client that pushes the files cannot be trusted to report their losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use reeve_domain::{State, Tenant};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Kind, callbacks, chunks};
 
-/// Larger files are not parsed, and count as dropping data. The limit is needed because the leader parses files while
-/// it checks a proposal.
+/// A larger file is not parsed, and is assumed to drop data. Parsing must be quick, because the leader does it while
+/// checking a Raft proposal.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const CACHED_MAX: usize = 50_000;
 /// The maximum number of dropped objects listed for one file. `OBJECT_CHARS_MAX` limits the length of each name.
@@ -60,8 +60,9 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     of_channel(state, channel, from + 1..=rollout.to, repeats)
 }
 
-/// The losses in the files that a push changes. A file is included only if an open rollout or migration would run it.
-/// Such a file would run without any further API call, so the push is the last chance to check the policies.
+/// The losses in the files that a schema push changes. A file is included only if a rollout or migration in progress
+/// would run it. No further API call is needed to run such a file, so the push is the last chance to check the
+/// policies.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
@@ -86,8 +87,8 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     )
 }
 
-/// The losses in these versions and in the callbacks, which always run. If `repeats` is set, the repeatable files are
-/// included too.
+/// The losses in the versions listed in `numbers`, and in the channel's callback files, which run with every
+/// migration. If `repeats` is set, the repeatable files are included too.
 pub(super) fn of_channel(
     state: &State,
     channel: &Channel,

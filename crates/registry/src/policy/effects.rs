@@ -176,7 +176,8 @@ impl Effects {
         self.others.push((action, Resource::default()));
     }
 
-    /// Adds the new tenant once for each of its regions, because it may be placed in any of them.
+    /// Adds the new tenant as a resource, once for each of its allowed regions. The tenant may be placed in any of
+    /// these regions.
     fn create(&mut self, order: &Create) {
         for region in &order.regions {
             let new = Resource {
@@ -336,7 +337,7 @@ impl Effects {
         self.losses = losses;
     }
 
-    /// Adds the action `DROP_DATA` for each tenant that would run a file that drops data on its way to `target`.
+    /// Adds the action `DROP_DATA` for each tenant that would lose data if it were migrated to version `target`.
     /// Tenants that are pinned to a version are included, because the pin can be removed.
     fn migrate_forward(&mut self, state: &State, target: u32) {
         let mut known = BTreeMap::new();

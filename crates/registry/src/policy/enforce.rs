@@ -25,8 +25,8 @@ use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
 const RESOURCES_MAX: usize = 200;
 /// The maximum number of files listed in the summary of an approval request.
 const LOSSES_MAX: usize = 10;
-/// Some roles may read a tenant's data only on request. Such a request needs an admin's approval even if no policy
-/// requires it, and this text is then shown as the policy's name. No stored policy can have this name.
+/// The policy name that is shown for an access request. Some roles may read a tenant's data only with an admin's
+/// approval, even if no policy requires approval. No stored policy can have this name.
 pub const ACCESS_REQUEST: &str = "(access request)";
 
 /// Describes the call that a proposal comes from. The leader needs this to evaluate the policies again.
@@ -56,18 +56,19 @@ pub struct Need {
     files: Option<Hash>,
     /// A description of each label change, such as `remove the label env=prod`.
     label_changes: BTreeSet<String>,
-    /// Whether a policy rule would no longer apply to the tenant after the change. If so, the approval is valid only
-    /// for the exact changes in `label_changes`.
+    /// Whether the command would change a tenant so that a policy rule no longer applies to it. If so, the approval is
+    /// valid only for the exact changes in `label_changes`.
     lifts_rule: bool,
-    /// When the requester's API token was created, or when the requester was enrolled again. In both cases, another
-    /// identity may have had the same name before. This time is part of the approval's hash, so the requester cannot
-    /// use the earlier identity's approvals.
+    /// When the requester's API token was created, or when the requester was enrolled again. Names can be reused, so
+    /// an earlier token or person may have had the requester's name. The approval's hash includes this time, so that
+    /// the requester cannot use that earlier identity's approvals.
     requester_since: Option<Stamp>,
 }
 
 impl Need {
-    /// The hash that an approval is bound to. It covers the request's fields, and also the tenants, migration files
-    /// and data losses that those fields select in the current State.
+    /// Computes the hash that identifies what is approved. The hash covers the request's fields. It also covers the
+    /// request's effect in the current `State`: the affected tenants, the migration files, and any data that would be
+    /// dropped.
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
@@ -193,7 +194,7 @@ impl Permit {
         refusing.map_or(Ok(()), |policy| Err(Denied::by_policy(&policy, name)))
     }
 
-    /// Makes the proposal use up this approval. `fields` is the hash of the request's fields.
+    /// Attaches an approval, which the proposal will consume. `fields` is the hash of the request's fields.
     pub fn use_approval(&mut self, id: ApprovalId, fields: Hash) {
         self.approval = Some(id);
         if let Some(call) = &mut self.call {
@@ -269,8 +270,8 @@ fn evaluate(
         let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
         tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
     }
-    // Set the following fields only from release 0.3 on. They are part of the approval's content hash, and an older
-    // leader would compute a different content hash.
+    // Set these fields only once every node runs release 0.3 or later. They are part of the approval's hash, and an
+    // older leader would compute the hash without them.
     if let Some(need) = &mut tally.need
         && state.cluster.version >= version::RELEASE_0_3
     {

@@ -1,8 +1,8 @@
 //! Authorizes every proposal again on the leader, with the same policy and the leader's own State.
 //!
-//! The leader accepts the caller's identity from the forwarding node, because that node verified the certificate. But
-//! the leader derives the action from the command itself, so that a proposal cannot pass off its command as a harmless
-//! action.
+//! The leader trusts the forwarding node to report the caller's identity, because that node verified the certificate.
+//! But the leader derives the required permission from the command itself. A forwarding node therefore cannot get a
+//! command accepted by claiming that it is harmless.
 
 use std::net::SocketAddr;
 
@@ -28,7 +28,7 @@ struct ForwardedCaller {
     spiffe: Option<String>,
     certificate: Option<[u8; 32]>,
     source: SocketAddr,
-    /// See `for_root_key`. Omitted when false, because older nodes reject unknown fields.
+    /// Set if the permit came from `for_root_key`. Omitted when false, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_root_key: bool,
     /// Omitted for a caller with an enrolled certificate, because older nodes reject unknown fields.
@@ -124,7 +124,7 @@ impl LeaderCheck {
             checked.map_err(|_| Refusal::PrincipalRevoked(id.clone()))?;
         }
         match (&entry.actor, requirement) {
-            // The state machine accepts the bootstrap actor only before any principal exists.
+            // `Founder` needs no check here, because the state machine accepts it only before any principal exists.
             (Actor::Founder, Requirement::Founding)
             | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
             (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),

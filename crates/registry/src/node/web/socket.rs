@@ -1,5 +1,5 @@
-//! A wrapper around a TCP connection. A write times out if the client stops reading, and closing the connection does
-//! not lose the last response.
+//! A TCP connection with two additions. A write times out if the client stops reading. Closing is delayed, so that the
+//! client can still read the last response.
 
 use std::io;
 use std::pin::Pin;

@@ -19,8 +19,8 @@ const LEADER_PAUSE: Duration = Duration::from_millis(250);
 /// The maximum number of groups listed in a "no capacity" message.
 const GROUPS_NAMED_MAX: usize = 5;
 
-/// Error metadata: the error is based on a State that may be stale. A successful response uses `Freshness.stale`
-/// instead.
+/// The metadata entry that marks an error as based on a possibly stale State. A successful response uses
+/// `Freshness.stale` instead.
 pub(super) const STALE: (&str, &str) = ("stale", "true");
 
 impl From<Denied> for Status {
@@ -58,8 +58,8 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
-/// Reports "tenant already exists" if a tenant is created twice. The state machine's own refusal names only the first
-/// claim that is already taken, which is usually a domain name. An error that names the slug is more helpful to the
+/// Changes the error to "tenant already exists" if a tenant is created twice. The state machine reports only the first
+/// of the tenant's claims that is already taken, usually a domain name. An error about the slug is more helpful to the
 /// user.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
@@ -156,8 +156,8 @@ pub(super) fn internal(what: &str, cause: &(dyn std::error::Error + 'static)) ->
     error::status(Reason::Internal, format!("{what}; see this node's log"), &[])
 }
 
-/// tonic reports an undecodable request as an internal error that has no reason. This function converts that error
-/// into a field error on `request`. Real internal errors have a reason, and stay unchanged.
+/// tonic reports an undecodable request as an internal error without a `Reason`. This function converts that error
+/// into a field error on `request`. Real internal errors have a `Reason`, and stay unchanged.
 pub(super) fn unreadable(status: Status) -> Status {
     let is_bare = error::info(&status).reason == Reason::Unspecified;
     match status.code() {

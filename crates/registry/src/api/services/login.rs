@@ -35,8 +35,8 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(3_600);
 const STATEMENT_BYTES_MAX: usize = 32 << 10;
 /// An audit record shows at most this many characters of a statement.
 const STATEMENT_CHARS_SHOWN: usize = 500;
-/// How long before its deadline a call stops waiting. The margin leaves time to release a login that is not ready, and
-/// to respond.
+/// A call stops waiting this long before its deadline. The margin leaves time to remove a new login that did not
+/// become ready, and to send the response.
 const MARGIN: Duration = Duration::from_secs(1);
 const SYNC_WAIT: Duration = Duration::from_secs(2);
 /// A waiting call pauses at least this long before it checks the State again. Without the pause, every change of the
@@ -282,7 +282,8 @@ fn listed<'a>(state: &'a State, agent: &Name) -> Vec<(&'a Login, u32)> {
     logins.filter_map(|login| Some((login, limit(login)?))).collect()
 }
 
-/// A hash of the logins' ids, statuses and limits. Nothing else in the list can change. The hash is never 0.
+/// The version of a list of logins, which lets an agent detect changes. It is a hash of the logins' ids, statuses and
+/// limits, because a login's other fields never change. The version is never 0.
 fn version(logins: &[(&Login, u32)]) -> u64 {
     let parts: Vec<_> = logins.iter().map(|(login, limit)| (&login.id, &login.status, limit)).collect();
     u64::from_be_bytes(digest::of(&parts).first_chunk().copied().unwrap_or_default()) | 1
@@ -360,9 +361,9 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
 
 /// Builds the audit record's reason from the caller's reason and the SQL statement.
 ///
-/// Only the statement's keywords are kept, because personal data could never be erased from the audit log. Any other
-/// word may be personal data, since the registry cannot distinguish an identifier from a value. PostgreSQL's own
-/// record of the statement includes the identifiers.
+/// Everything in the statement except its keywords is masked. Values may be personal data, which could never be erased
+/// from the audit log. Identifiers are masked too, because the registry cannot distinguish them from values.
+/// PostgreSQL's own record of the statement includes the identifiers.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {

@@ -247,8 +247,8 @@ impl Filters {
     }
 }
 
-/// Returns the tenants that a request names. If the request names no tenant, returns the tenants that match its
-/// filters and are visible to the caller.
+/// Returns the tenants that are listed in the request. If the request lists no tenant, returns the tenants that match
+/// the request's filters and are visible to the caller.
 fn select(
     state: &State,
     call: &AdmittedCall,

@@ -1,5 +1,5 @@
-//! Commits a primary's confirmation that it accepts tenants' connections. A call that resumes a tenant or unfences a
-//! group waits for this confirmation.
+//! After a tenant is resumed or a group is unfenced, the primary's agent confirms that the server accepts the tenants'
+//! connections. This module commits that confirmation, and lets the resume or unfence call wait for it.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::policy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the commit before responding to the agent's report. The wait is short because the response
-/// renews the primary's lease, and a slow disk must not delay that renewal.
+/// A confirmation arrives in the agent's replication report. The response to that report waits at most this long for
+/// the commit. The response also renews the primary's lease, so a slow disk must not delay it.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 

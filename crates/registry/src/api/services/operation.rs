@@ -302,7 +302,8 @@ impl OperationHandler {
 
 type WatchSender = mpsc::Sender<Result<v1::WatchOperationResponse, Status>>;
 
-/// The next revision that changed the operation. `None` if the subscription ended or missed changes.
+/// Waits for the next change to the operation, and returns its revision. Returns `None` if the subscription ends or
+/// skips any changes.
 async fn about(news: &mut crate::watch::Subscription, id: &OperationId) -> Option<reeve_domain::Revision> {
     loop {
         let WatchItem::Batch(batch) = news.next().await? else {

@@ -45,14 +45,15 @@ pub(crate) async fn sync(
     let admitted = details.admitted_revision;
     let peers = report.peers.clone();
     let tracker = &ctx.node.replication;
-    // This call may grant a lease. Record the report first, so that any later failover waits for that lease to expire.
+    // This call may grant a lease to a primary. Record the report first, so that any later failover knows about the
+    // lease and waits for it to expire.
     let Some(receipt) = tracker.note(&agent, report, details) else {
         check_version(ctx, call, "SyncReplication").await?;
         return ctx.at_leader_once(call, wire).await;
     };
     let state = read(ctx, call).await?;
-    // If the term has changed, a newer leader may have confirmed the linearizable read. That leader has not seen this
-    // report, so this node must not grant a lease.
+    // If the Raft term has changed, the read above may have succeeded through a newer leader. That leader has not
+    // seen this report and would not wait for the lease in a failover, so this node must not grant the lease.
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
@@ -63,9 +64,10 @@ pub(crate) async fn sync(
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
-    // The response overwrites the agent's list of peers. If the registry was restored from a backup, that list may be
-    // the only record of a member that joined after the backup was taken. To preserve the list, fail the call until
-    // the State records that the group must wait for that member.
+    // The agent may report a peer that is not a member of the group in this State. That happens if the registry was
+    // restored from a backup, and the peer joined after the backup was taken. The agent's list of peers may then be
+    // the only record of that peer, and our response would overwrite the list. So fail the call until the State has
+    // recorded that the group must wait for the peer.
     if peers.iter().any(|peer| !group.has_member(peer)) {
         let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
         if !members_to_await(&state, group, &seen).is_empty() {
@@ -216,7 +218,8 @@ pub(crate) async fn manage(
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
             let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));
-            // For an external group, pass the command on, so that the state machine refuses it with its own reason.
+            // Skip this check for an external group. The state machine refuses the command for such a group, with a
+            // different reason.
             if end.is_none() && !is_repeated && !state.is_external(&name) {
                 let why = format!("group {name} has no member {member} that reports diverged WAL");
                 return Err(reeve_convert::refusal(&Refusal::field("member", why)));
@@ -275,7 +278,8 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     }
     let (replication, now) = (state.replication_of(group), controllers::now(state));
     let mut status = convert::status(group, &replication, view, now);
-    // Report this blocker explicitly. Otherwise the status of a group with one member would show no blocker.
+    // `convert::status` shows no blocker for a group with one member. But even such a group may be waiting for a
+    // member that the registry forgot in a restore, so report that blocker here.
     if let Decision::Wait(blocker @ Blocker::Forgotten(_)) = plan(group, &replication, &view.seen, now) {
         status.blocker = blocker.to_string();
     }

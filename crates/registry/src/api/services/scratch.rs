@@ -1,4 +1,5 @@
-//! Tenants that exist only during one operation: a template, or the scratch database of a trial.
+//! Temporary tenants, which exist only during one operation. They are used to build a channel's template database, and
+//! for a trial run of a schema push.
 
 use reeve_convert::BadField;
 use reeve_domain::Answer;

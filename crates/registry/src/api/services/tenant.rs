@@ -234,8 +234,8 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm,
-            // At older cluster versions, a deletion lacks the final backup step or the restore drill step. If a step
-            // does not exist, ignore the flag that skips it.
+            // A deletion takes a final backup only from release 0.1 on, and test-restores that backup (the drill)
+            // only from release 0.2 on. At older cluster versions, ignore the flags that skip these steps.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,
             skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::RELEASE_0_2,
             turn: scheduling,
@@ -302,7 +302,7 @@ fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::
     Ok(wanted)
 }
 
-/// Builds an update from only those fields of `from` that the mask names.
+/// Builds an update from the fields of `from` that are listed in `mask`.
 fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Update, BadField> {
     let mut update = Update {
         tenant,

@@ -53,7 +53,8 @@ enum Sort {
 type Listed = (Vec<(v1::Tenant, Option<v1::TenantOverview>)>, String);
 
 impl TenantSearch {
-    /// Returns `None` if the request asks only for the plain list, sorted by id. That list needs no index.
+    /// Parses the search. Returns `None` if the request asks only for the plain list, sorted by id, which the caller
+    /// can build without the search index.
     pub(super) fn parse(
         wire: &v1::ListTenantsRequest,
         region: Option<Name>,

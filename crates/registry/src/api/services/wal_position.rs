@@ -51,12 +51,13 @@ pub(crate) async fn sync(
         let permit = policy::for_controller(&ctx.node.consensus).await?;
         policy::propose(&ctx.node, permit, Command::Reverted(order), COMMIT_TIMEOUT).await
     };
-    // A failed commit is harmless. If the primary went back in time, the agent reports that again in its next call.
-    // If the command only recorded a new position, the State keeps an older position.
+    // The command records either that the primary went back in time, or just a new position. A failed commit is
+    // harmless in both cases. In the first case, the agent reports the problem again in its next call. In the second
+    // case, the State merely keeps an older position.
     if let Err(error) = committed.await {
         debug!(%error, "a primary's WAL position was not committed");
     }
-    // `state` was read before the commit. It may contain an operator's choice of how to resume the primary, but that
-    // choice was made for an earlier incident, so do not send it.
+    // After a primary goes back in time, an operator chooses how to resume it. Do not send such a choice here:
+    // `state` was read before the commit, so any choice in it belongs to an earlier incident.
     Ok(v1::SyncWalPositionResponse { choice: None, ..convert::response(&state, group, review.seen) })
 }

@@ -1,4 +1,4 @@
-//! WebhookService: manages webhooks and the allowed hosts.
+//! WebhookService: manages webhooks, and the list of hosts to which webhooks and change streams may send data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -96,8 +96,8 @@ impl WebhookService for WebhookHandler {
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let state = &reading.state;
         policy::authorize_role(state, &call.caller, call.action())?;
-        // At an older cluster version, answer locally: the leader might not implement this call, and no webhook can
-        // exist.
+        // Forward the call to the leader, which has the delivery progress. Until the cluster is upgraded to release
+        // 0.2, answer locally instead: the leader might not implement this call, and no webhook can exist.
         if state.cluster.version >= version::RELEASE_0_2 && !self.ctx.node.consensus.is_leader() {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         }

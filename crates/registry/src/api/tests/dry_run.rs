@@ -78,8 +78,9 @@ fn every_write_has_a_dry_run_or_is_listed_as_an_exception() {
         if has_dry_run(rpc) == (is_read_only || is_excused) {
             problems.push(format!("{name} must have validate_only, unless it is a read or in NO_DRY_RUN"));
         }
-        // The policy must classify writes correctly, because a write must reject unknown fields. A node that ignored
-        // an unknown `validate_only` field would carry out a dry run for real.
+        // A node rejects unknown fields only in calls that `policy::is_change` classifies as writes. Every call with
+        // a dry run must be such a write. Otherwise a node that does not know its `validate_only` field would ignore
+        // the field, and carry out the call for real.
         let is_change = policy::is_change(policy::action(rpc));
         if has_dry_run(rpc) && !is_change {
             problems.push(format!("{name} has a dry run, but the policy does not treat it as a write"));
@@ -109,7 +110,7 @@ async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
     wait_for(&world, |state| state.open.is_empty()).await;
     let admin = world.channel_as(ADMIN);
     let mut rpcs: Vec<Rpc> = Rpc::ALL.iter().copied().filter(|rpc| has_dry_run(*rpc)).collect();
-    // Delete cho-ray last, because other samples name it.
+    // Send DeleteTenant last, because other sample requests need the tenant that it deletes.
     rpcs.sort_by_key(|rpc| *rpc == Rpc::TenantDeleteTenant);
     let mut problems = Vec::new();
     for rpc in rpcs {
@@ -182,8 +183,8 @@ macro_rules! dry_run_then_apply {
 }
 pub(super) use dry_run_then_apply;
 
-/// Checks two things that the test with sample requests cannot: the responses of dry runs, and calls that succeed only
-/// after other calls.
+/// Covers two things that the test with sample requests does not: the content of each dry run's response, and calls
+/// that succeed only after other calls.
 #[tokio::test]
 async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
     let (world, mut hand, _) = onboarding("allowed").await;
@@ -429,10 +430,10 @@ async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
         (Rpc::MigrationBuildTemplate, json!({"channel": "code", "version": "1.0"}), "BAD_FIELD"),
         // The rollout has ended.
         (Rpc::MigrationManageRollout, json!({"rollout": channel, "action": "ACTION_PAUSE"}), "WRONG_STATE"),
-        // The tenant's own channel is not pushed.
+        // No migration files were pushed for the tenant's channel.
         (Rpc::MigrationMigrateTenant, json!({"tenant": "allowed"}), "BAD_FIELD"),
         (Rpc::MigrationSetTenantChannel, json!({"tenant": "allowed", "channel": "shop"}), "BAD_FIELD"),
-        // A service does not use single sign-on.
+        // Only a person who uses single sign-on can be reinstated, and this principal is a service.
         (Rpc::IdentityReinstatePerson, json!({"principalId": service}), "BAD_FIELD"),
         // The only node can neither be removed nor transfer leadership.
         (Rpc::ClusterRemoveNode, json!({"nodeId": "1", "confirm": "hospital/1"}), "WRONG_STATE"),

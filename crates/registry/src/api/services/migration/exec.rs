@@ -1,5 +1,5 @@
-//! Builds templates and starts rollouts for `reeve rollout exec`. In such a rollout, the caller's own migration tool
-//! applies the channel's migrations.
+//! Starts the rollouts of `reeve rollout exec`, in which the caller's own migration tool applies the channel's
+//! migrations. Also builds the templates from which the channel's new tenants are created.
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;
@@ -101,7 +101,8 @@ pub(super) async fn start(
     rollouts::propose(ctx, call, order, key, wire.validate_only).await
 }
 
-/// Allows only names that need no quoting in a shell, because error messages suggest commands that contain these names.
+/// Checks that the name of a version or extension needs no quoting in a shell. These names appear in the commands that
+/// error messages suggest.
 fn check_word(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+/:@".contains(c);
     let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());

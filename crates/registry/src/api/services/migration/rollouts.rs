@@ -236,8 +236,8 @@ async fn detailed(
             ..named(state, tenant)
         })
     });
-    // Leave space in the list for the running tenants, because `reeve rollout exec` needs all of them. The upper end
-    // of `JOBS` limits how many tenants run at once.
+    // `reeve rollout exec` needs the complete list of tenants that are being migrated, so reserve space for them.
+    // There are at most `JOBS.end()` such tenants.
     let reserved = found.jobs.map_or(0, |_| *rollout::JOBS.end() as usize);
     let failed = failed.take(TENANTS_SHOWN_MAX - reserved);
     shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();

@@ -1,4 +1,4 @@
-//! Computes the staleness that a watch stream reports in its bookmarks.
+//! Computes the staleness that a watch stream reports in its bookmarks, which are periodic progress messages.
 //!
 //! Staleness is called "age" here. This node knows the age of its own view of the State, but a stream may lag behind
 //! that view. The view's age applies to the stream only once the stream has reached the view's revision.
@@ -39,7 +39,7 @@ impl Bookmarks {
         Some(now.saturating_duration_since(as_of))
     }
 
-    /// Whether a bookmark was sent without an age, and the age is now known.
+    /// Whether an extra bookmark is due: an earlier bookmark was sent without an age, and the age has become known.
     pub(super) fn is_owed(&self, cursor: Revision) -> bool {
         self.ahead.is_some_and(|ahead| ahead.revision <= cursor)
     }

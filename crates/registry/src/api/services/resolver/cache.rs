@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(after(&hold), None);
         assert!(encoded.get(&state, &(question.0.clone(), "dmz".into())).is_none());
 
-        // A change also invalidates the entry when no other State shares the tenant.
+        // Changing the tenant invalidates the entry even if this State holds the only strong reference to the tenant.
         let mut unshared = state;
         hold(&mut unshared);
         assert!(encoded.get(&unshared, &question).is_none());

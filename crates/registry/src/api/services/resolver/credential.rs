@@ -90,7 +90,7 @@ pub(super) async fn give(
     open(ctx, state, tenant, &given)
 }
 
-/// Records that a process holds no credential older than the given version.
+/// Records that a process has released all of a tenant's credentials that are older than the given version.
 pub(super) async fn acknowledge(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -174,8 +174,8 @@ fn open(
         PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
-        // The inactive login's password was encrypted for the previous version. A new tenant is the exception: both
-        // of its passwords have version 1.
+        // The inactive login's password was encrypted with the previous version number in its AAD. A new tenant is
+        // the exception: both of its passwords have version 1.
         PasswordChoice::Resting => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };

@@ -30,7 +30,8 @@ use provider_ca::SentCas;
 
 /// The maximum number of claims in one batch.
 const BATCH_MAX: usize = 1_000;
-/// The maximum total size of providers' CA certificates in one batch. Clients accept a response of up to 16 MiB.
+/// The maximum total size of the CA certificates of external PostgreSQL providers in one batch. The limit keeps the
+/// response below the 16 MiB that clients accept.
 const BATCH_CA_BYTES_MAX: usize = 12 << 20;
 const KNOWN_CA: &str = "known_ca_pem_sha256";
 

@@ -1,5 +1,5 @@
-//! The Resolve call, which looks up one claim. The call has its own route, so that it can send a resolution that is
-//! already encoded.
+//! The Resolve call, which finds the tenant for one claim (a slug, for example). The call bypasses tonic's generated
+//! server, so that it can send a cached resolution that is already encoded.
 
 use std::sync::Arc;
 

@@ -4,11 +4,11 @@
 //! ```text
 //! caught up ─► permit ─► initial* at r ─► done(r) ─► hub after r: delta | bookmark … ─► lagged | compacted | revoked
 //! ```
-//! A watcher assumes that the data it receives is current. So a node refuses to start a stream if it has no quorum or
-//! has not caught up. The error asks the caller to try another node.
+//! A watcher assumes that the data it receives is current. A node that has no quorum, or has not caught up, therefore
+//! refuses to start a stream. The error asks the caller to try another node.
 //!
 //! A new stream begins with a listing: one `INITIAL` message per tenant. When a node restarts, all its watchers
-//! request a listing at once. So each listing needs one of a limited number of permits, and waits in a queue for it.
+//! request a listing at once. To limit that load, each listing first waits for a permit from a semaphore.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -56,8 +56,8 @@ const LISTING_MAX: Duration = Duration::from_secs(120);
 /// be up to date already.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum total size of providers' CA certificates in one delta. A delta cannot be split, and gRPC clients by
-/// default refuse a message over 4 MiB. Without this limit, a client could fail on the same oversized delta each time
-/// it resumes.
+/// default refuse a message over 4 MiB. Without `DELTA_CA_BYTES_MAX`, a client could fail on the same oversized delta
+/// each time it resumes.
 const DELTA_CA_BYTES_MAX: usize = 2 << 20;
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
@@ -85,7 +85,7 @@ enum StreamEnd {
     Left,
     /// The watcher was too slow. Everything up to this revision was delivered.
     Lagged(Revision),
-    /// The watcher must restart from revision 0. The value is reported to the watcher as the oldest available revision.
+    /// The watcher must request a new listing. The revision is reported to the watcher as the oldest one available.
     Again(Revision),
     Refused(Status),
 }
@@ -146,7 +146,7 @@ impl Watcher {
         })
     }
 
-    /// Runs until the caller leaves, is too slow, or loses its rights.
+    /// Runs the stream until the caller disconnects, reads too slowly, or is no longer authorized.
     pub(super) fn spawn(self) -> BoxStream<'static, Result<WatchFrame, Status>> {
         let (send, receive) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(async move {
@@ -243,8 +243,8 @@ impl Watcher {
     }
 
     /// Waits until this node has applied everything committed before the call, and has reached the watcher's revision.
-    /// A node that has just started replays old changes. Without this wait, the watcher would mistake them for new
-    /// changes.
+    /// A node replays old changes just after it starts. Without this wait, the watcher would mistake those changes for
+    /// new ones.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall { deadline, ..self.call.clone() };
@@ -297,8 +297,8 @@ impl Watcher {
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
         let state = self.ctx.state();
         let grant = self.authorize_role(&state)?;
-        // Some watchers need a provider's CA and others already have it. So watchers do not share the encoding of a
-        // delta that involves such a CA.
+        // Watchers that may see every tenant normally share one encoded delta. They cannot share a delta that
+        // involves an external provider's CA, because some watchers need the CA and others already have it.
         let has_ca =
             |event: &Event| matches!(event, Event::Resolves(one) if one.trust.provider_ca().is_some());
         if self.policies.is_none() && grant.sees_everything() && !batch.events.iter().any(has_ca) {
@@ -356,8 +356,8 @@ impl Watcher {
             revision: reading.state.revision,
             as_of: reading.staleness.and_then(|age| now.checked_sub(age)),
         };
-        // Report the cursor and not the State's revision, because the watcher resumes from the bookmark's revision.
-        // Likewise, report the age of the stream and not that of the State.
+        // The stream may lag behind the State, and the watcher resumes from the bookmark's revision. So report the
+        // stream's own revision (`cursor`) and staleness, not the State's.
         let age = marks.age(cursor, view, Instant::now());
         let mut freshness = self.ctx.freshness(cursor, age);
         if Mutant::BookmarkAhead.is_planted() {

@@ -75,7 +75,7 @@ pub(super) async fn get(
     Ok(v1::GetActivityResponse { members: join_all(answers).await })
 }
 
-/// The result for a member that does not log slow statements, although the group's settings turn that logging on.
+/// The result for a member that should log slow statements, according to the group's settings, but does not.
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
@@ -238,13 +238,14 @@ pub(super) async fn read_errors(
 /// The database whose errors are read.
 struct Subject<'a> {
     database: &'a TenantId,
-    /// The tenant whose rows the errors may quote. Its policies apply, and its audit log records the call.
+    /// The tenant whose rows the errors may quote. Access policies are evaluated for this tenant, and the call is
+    /// recorded in this tenant's audit log.
     owner: &'a TenantId,
     group: &'a Name,
 }
 
-/// Finds the most recent clone, undelete or import that failed for this slug or tenant id. The tenant does not exist
-/// after such a failure, so this function searches the operations instead of the tenants.
+/// Finds the database of the most recent failed clone, undelete or import with this slug or tenant id. The tenant does
+/// not exist after such a failure, so this function searches the operations instead of the tenants.
 fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let named = state.operations.values().filter(|one| {
         (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)

@@ -47,8 +47,8 @@ pub(super) async fn get(
             state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
-            // Access to the group's current tenants is not enough, because the samples also include tenants that have
-            // left the group. So the caller's scope must also cover the whole fleet.
+            // The caller must be allowed to see all of the group's current tenants. The caller also needs fleet-wide
+            // scope, because the samples include tenants that have left the group.
             if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";

@@ -80,7 +80,7 @@ fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
     open.filter_map(|approval| approval.request.tenant.clone()).collect()
 }
 
-/// The tenants that `reeve tenant ls --health bad` lists, and what is wrong with each.
+/// The tenants whose health is bad (as in `reeve tenant ls --health bad`), each with the reason.
 fn unhealthy(state: &State, request: &Request, overviews: &Overviews) -> BTreeMap<TenantId, String> {
     let placed = request.groups(state).filter_map(|group| state.placed.get(&group.name));
     let bad = placed.flatten().filter_map(|id| {

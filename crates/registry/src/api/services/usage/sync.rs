@@ -36,8 +36,8 @@ pub(super) async fn sync(
         let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));
         response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
         let report = convert::report_from_wire(report);
-        // Record growth only once all nodes are upgraded, because a node of an earlier release cannot read these
-        // statistics.
+        // Record the databases' sizes and quota states only after all nodes are upgraded. A node of an earlier release
+        // cannot read these statistics.
         if group.primary == agent && state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_3 {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             let limited = placed.filter(|id| state.tenant_limits.contains_key(*id));

@@ -122,7 +122,7 @@ impl Show for Logins {
 impl Show for Revoked {
     fn page(&self) -> Page {
         Page::from(format!(
-            "login {} is revoked; its sessions end as the revocation reaches each member",
+            "login {} is revoked; each server ends the login's sessions when it receives the revocation",
             self.revoked
         ))
     }

@@ -122,7 +122,9 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         return dry_run::tell(session, format!("a token for {principal} would be created"), result);
     }
-    session.say(&format!("token {id} enrolls {principal} until the token is revoked; it is not shown again"));
+    session.say(&format!(
+        "token {id} can enroll {principal} until you revoke the token; the token is shown only once"
+    ));
     session.print(&result)
 }
 

@@ -128,7 +128,7 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
             // Two files are named root.key: one holds the CA's key, and the other holds the key that encrypts all
             // secrets. Only the CA's key is in PEM format, so this check prevents an upload of the wrong file.
             if !text.contains("PRIVATE KEY-----") {
-                let fix = "use root.key in the `ca` folder, not the one next to that folder";
+                let fix = "use ca/root.key, not the root.key outside the `ca` folder";
                 return Err(unusable("it holds no PEM private key".to_owned()).fix(fix));
             }
             text

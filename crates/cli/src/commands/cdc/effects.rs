@@ -111,7 +111,8 @@ fn migration(streams: &[&v1::Stream]) -> Vec<String> {
     let masked: Vec<&v1::Stream> = streams.iter().copied().filter(|stream| stream.masked).collect();
     let resent =
         "would send a table again if a migration rewrites or renames it or changes its key (not checked)";
-    let stopped = "would stop at a new column without a masking rule (not checked) until `reeve cdc set --mask` adds the rule";
+    let stopped = "would stop if a migration adds a column that has no masking rule (not checked), until you add \
+                   the rule with `reeve cdc set --mask`";
     clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
 }
 
@@ -127,7 +128,7 @@ async fn restart(session: &Session, group: &str) -> Option<String> {
     }
     let target = if group.is_empty() { "the target group" } else { group };
     (levels.is_empty() || levels.contains(&None))
-        .then(|| format!("whether {target} needs a restart for wal_level = logical was not checked"))
+        .then(|| format!("{target} may need a restart for wal_level = logical (not checked)"))
 }
 
 /// Each member's running `wal_level`, if its agent reports it.

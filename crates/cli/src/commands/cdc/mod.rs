@@ -139,7 +139,7 @@ async fn status(session: &Session, id: &str) -> Result<(), Failure> {
     session.print(&status)?;
     let what = match (is_down, is_stalled) {
         (true, _) => format!("the state of stream {id} is {}", status.stream.state),
-        (false, true) => format!("stream {id} has waited for over a minute"),
+        (false, true) => format!("stream {id} has been blocked for over a minute"),
         (false, false) => return Ok(()),
     };
     Err(Failure::new(Exit::Found, what, status.stream.detail))

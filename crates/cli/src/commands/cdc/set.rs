@@ -126,8 +126,8 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     waited?;
     if stream.sink != before.sink {
         session.say(&format!(
-            "the new sink gets the changes from the stream's position; if the sink lacks the earlier rows, run: \
-             reeve cdc resnapshot {id}"
+            "the new sink gets only the changes after the stream's current position; if the sink lacks the \
+             earlier rows, run: reeve cdc resnapshot {id}"
         ));
     }
     if stream.edit == edit && !needs_check {

@@ -64,7 +64,7 @@ impl ClusterView {
             let is_other = |response: &v1::GetClusterResponse| own_id(response) != node.id;
             let answer = match answer {
                 Ok(response) if is_other(&response) => {
-                    Err(format!("node {} answers at its address", own_id(&response)))
+                    Err(format!("another node ({}) answers at this node's address", own_id(&response)))
                 }
                 answer => answer,
             };

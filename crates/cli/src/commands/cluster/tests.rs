@@ -133,14 +133,18 @@ fn missing_or_overdue_automatic_backups_raise_an_alarm() {
     let old = at(NOW - 5 * 3_600);
     for (status, needed, expected) in [
         (None, false, "Note: no backup is scheduled"),
-        (None, true, "Warning: the registry is not backed up: no backup store may hold its backups"),
+        (
+            None,
+            true,
+            "Warning: the registry is not backed up: no backup store is allowed to hold registry backups",
+        ),
         (status(false, None, false), false, "Note: the registry's backups in store vn are not checked yet"),
         (status(true, None, true), false, "Warning: store vn has no backup of the registry yet"),
         (status(true, old, false), false, ""),
         (
             status(true, old, true),
             false,
-            "Warning: the registry's newest backup in store vn is 5 h old, and changes have waited for 3 h",
+            "Warning: the registry's newest backup in store vn is 5 h old, and changes have waited 3 h for a backup",
         ),
     ] {
         assert_eq!(reported(status, needed), expected);
@@ -303,10 +307,13 @@ fn disk_damage_is_reported_for_a_day_and_only_unrepairable_damage_fails_the_chec
         (real.map(|alarm| alarm.what), CheckReport::of(&picture).passed)
     };
     let what = |text: &str| Some(text.to_owned());
-    assert_eq!(damaged("log", 3), (what("node 3 found its log damaged 3 h ago, and cannot restart"), false));
+    assert_eq!(
+        damaged("log", 3),
+        (what("node 3 found damage in its log 3 h ago, and cannot restart"), false)
+    );
     assert_eq!(
         damaged("archive", 3),
-        (what("node 3 found its archive damaged 3 h ago, and repairs it automatically"), true)
+        (what("node 3 found damage in its archive 3 h ago, and repairs it automatically"), true)
     );
     assert_eq!(damaged("log", 25), (None, true));
 }

@@ -46,7 +46,7 @@ pub async fn run(compliance: Compliance, session: &Session) -> Result<(), Failur
     let Verb::Report(args) = compliance.verb;
     if args.tenant.as_deref() == Some("") {
         return Err(Failure::usage(
-            "the tenant is empty",
+            "the tenant argument is empty",
             "name a tenant, or omit the argument to check every tenant",
         ));
     }
@@ -58,7 +58,7 @@ pub async fn run(compliance: Compliance, session: &Session) -> Result<(), Failur
     session.print(&report)?;
     match report.totals.failed + report.totals.not_checked {
         0 => Ok(()),
-        _ => Err(Failure::new(Exit::Found, "not every line passed", report.totals.to_string())
+        _ => Err(Failure::new(Exit::Found, "not every line of the report passed", report.totals.to_string())
             .fix("docs/compliance.md explains each line")),
     }
 }

@@ -158,7 +158,11 @@ impl<'a> ConfigWriter<'a> {
             let named: Vec<String> = self.plan.tenants.iter().chain(granted).cloned().collect();
             if let Some(name) = self.roll.missing(&named).first() {
                 let what = format!("there is no tenant {name}");
-                return Err(Failure::new(Exit::NotFound, what, "or this identity may not see it"));
+                return Err(Failure::new(
+                    Exit::NotFound,
+                    what,
+                    "it does not exist, or this identity is not allowed to see it",
+                ));
             }
             if serving.is_empty() || serving.len() < self.plan.tenants.len() {
                 let network = match self.plan.network.as_str() {

@@ -121,7 +121,7 @@ fn check_not_moved(dir: &Path) -> Result<(), Failure> {
     let data_dir = config.get("data_dir").and_then(toml::Value::as_str);
     match data_dir.and_then(|path| Path::new(path).ancestors().nth(2)) {
         Some(home) if home.canonicalize().ok() != dir.canonicalize().ok() => {
-            let what = format!("the fleet in {} cannot run there", dir.display());
+            let what = format!("the fleet cannot run from {}", dir.display());
             let why = format!("it was moved or copied from {}", home.display());
             Err(Failure::usage(what, why).fix("move it back, or name an empty folder to start a new fleet"))
         }

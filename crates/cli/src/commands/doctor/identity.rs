@@ -106,7 +106,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         Ok(Kind::Service(_)) => {
             "the service should renew the certificate halfway through its lifetime; check that the service is running and can write the file"
         }
-        Ok(Kind::Sso(_)) => "a session is not renewed: run `reeve login` when it has ended",
+        Ok(Kind::Sso(_)) => "a single sign-on session cannot be renewed: run `reeve login` when it expires",
         _ => "to renew the certificate, run any command that reaches the registry, such as `reeve whoami`",
     };
     let Ok(left) = leaf.not_after.duration_since(now) else {
@@ -114,7 +114,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         return Check::failed(kind, question, format!("it expired {} ago", length(over)), again);
     };
     if let Ok(early) = leaf.not_before.duration_since(now) {
-        let message = format!("it is not valid for another {}", length(early));
+        let message = format!("it is not valid yet, and becomes valid in {}", length(early));
         return Check::failed(kind, question, message, "correct this machine's clock, or wait");
     }
     // The CA backdates `not_before` by `SKEW`. That margin does not count as part of the certificate's lifetime.

@@ -140,9 +140,9 @@ fn story(error: &Error) -> (String, &'static str) {
             Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
                 (format!("its certificate is not valid yet: {bad}"), clock)
             }
-            Bad::Other(why) => (format!("it has another identity: {}", why.0), other),
+            Bad::Other(why) => (format!("it has the wrong identity: {}", why.0), other),
             Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => {
-                ("it has another identity: its certificate is not a node certificate".to_owned(), other)
+                ("it has the wrong identity: its certificate is not a node certificate".to_owned(), other)
             }
             bad => (format!("its certificate is refused: {bad}"), other),
         },

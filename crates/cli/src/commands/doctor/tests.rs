@@ -142,7 +142,7 @@ fn an_expired_expiring_or_not_yet_valid_certificate_is_reported() {
     only(&aged(30 * DAY, now - 25 * DAY), "certificate_lives", Level::Warning, "4 days left");
     only(&aged(8 * HOUR, now - 5 * HOUR), "certificate_lives", Level::Warning, "left");
     all_well(&aged(8 * HOUR, now - 3 * HOUR));
-    only(&aged(DAY, now + 5 * HOUR), "certificate_lives", Level::Failure, "not valid for another");
+    only(&aged(DAY, now + 5 * HOUR), "certificate_lives", Level::Failure, "not valid yet");
     // The root certificate is checked too, with a longer warning period. This check runs 60 days before it expires.
     let root = identity::diagnose(&context, now + (3_650 - 30 - 60) * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Warning);
@@ -282,7 +282,7 @@ async fn a_node_certificate_is_checked_for_its_issuer_its_identity_and_its_valid
     let early = hospital.node("node/1", &node_usage(), DAY, now + 5 * HOUR).await;
     only(&diagnose(early).await, "node_certificate", Level::Failure, "not valid yet");
     let agent = hospital.node("agent/vn-1", &Usage::Client, DAY, now).await;
-    only(&diagnose(agent).await, "node_certificate", Level::Failure, "it has another identity");
+    only(&diagnose(agent).await, "node_certificate", Level::Failure, "it has the wrong identity");
     let usage = node_usage();
     let clinic = hospital.node("spiffe://clinic/node/1", &usage, HOUR, now).await;
     only(&diagnose(clinic).await, "node_certificate", Level::Failure, "belongs to cluster \"clinic\"");

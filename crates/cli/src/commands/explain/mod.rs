@@ -66,8 +66,8 @@ impl Retry {
 
     fn description(self) -> &'static str {
         match self {
-            Retry::Yes => "yes, unchanged; for a write, use the same --request-id",
-            Retry::Later => "yes, unchanged, after the delay given in the error",
+            Retry::Yes => "yes, with the same request; for a write, use the same --request-id",
+            Retry::Later => "yes, with the same request, after the delay given in the error",
             Retry::No => "not until the cause is fixed",
         }
     }
@@ -118,10 +118,10 @@ fn unknown(wanted: &str) -> Failure {
         _ if wanted.starts_with("A_") => {
             format!("for an alert's id, use `reeve alert get {}`", wanted.to_lowercase())
         }
-        Some((_, reason)) => format!("did you mean {reason}? `reeve explain list` shows all of them"),
-        None => "`reeve explain list` shows all of them".to_owned(),
+        Some((_, reason)) => format!("did you mean {reason}? `reeve explain list` shows all reasons"),
+        None => "`reeve explain list` shows all reasons".to_owned(),
     };
-    Failure::new(Exit::NotFound, format!("there is no reason {wanted}"), "").fix(fix)
+    Failure::new(Exit::NotFound, format!("{wanted} is not a known error reason"), "").fix(fix)
 }
 
 /// Every reason, in the order of docs/reference/errors.md.

@@ -38,7 +38,7 @@ async fn the_registry_backs_itself_up_into_the_first_store_and_its_copy() -> Res
     };
 
     add("vn", "--pitr-days 0 --no-registry-backups")?;
-    app.eventually("status", |status| status.to_string().contains("no backup store may hold")).await?;
+    app.eventually("status", |status| status.to_string().contains("no backup store is allowed")).await?;
     ensure!(!fleet.backup_dir("vn").join("registry").exists());
     add("vn", "--registry-backups")?;
     add("far", "--copy-of vn")?;

@@ -164,8 +164,9 @@ impl AlarmList {
     fn automatic_backups(&mut self, picture: &ClusterView) {
         let stats = picture.best.vitals.clone().unwrap_or_default();
         if stats.backup_store_needed {
-            let what = "the registry is not backed up: no backup store may hold its backups".to_owned();
-            let fix = "add a store that may hold them, or repeat a store's `reeve backup store add` with --registry-backups";
+            let what = "the registry is not backed up: no backup store is allowed to hold registry backups"
+                .to_owned();
+            let fix = "run `reeve backup store add` with --registry-backups, for a new or an existing store";
             self.add(Level::Warning, "no_backup", 0, what, fix);
         } else if stats.registry_backups.is_empty() {
             let fix = "add a store with `reeve backup store add`, and leave backup.automatic on";
@@ -182,7 +183,8 @@ impl AlarmList {
             let what = match status.newest_time.map(|time| length(age(time, picture.now))) {
                 Some(_) if !is_late => continue,
                 Some(old) => format!(
-                    "the registry's newest backup in store {store} is {old} old, and changes have waited for {waited}"
+                    "the registry's newest backup in store {store} is {old} old, and changes have waited \
+                     {waited} for a backup"
                 ),
                 None if status.listed => format!("store {store} has no backup of the registry yet"),
                 None => format!("the registry's backups in store {store} are not checked yet"),
@@ -318,7 +320,7 @@ impl AlarmList {
                 "log" => (Level::Failure, "cannot restart"),
                 _ => (Level::Warning, "repairs it automatically"),
             };
-            let what = format!("found its {} damaged {} ago, and {then}", damage.part, length(ago));
+            let what = format!("found damage in its {} {} ago, and {then}", damage.part, length(ago));
             let fix = "check its disk; docs/runbooks/RegistryDataDamaged.md";
             self.add(level, "disk_damaged", id, what, fix);
         }

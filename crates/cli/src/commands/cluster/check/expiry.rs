@@ -129,13 +129,13 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
     match (role, has_expired) {
         (Agent, false) => (
             Level::Warning,
-            "PostgreSQL's certificate expires at the same time: start the agent, or read its log",
+            "PostgreSQL's certificate expires at the same time: start the agent, or read its log if it is running",
         ),
         (Agent, true) => (
             Level::Failure,
             "PostgreSQL's certificate has expired too: join the agent again with a new token",
         ),
-        (Service, false) => (Level::Warning, "start the service, or read its log"),
+        (Service, false) => (Level::Warning, "start the service, or read its log if it is running"),
         (Admin, false) if !has_admin => (
             Level::Warning,
             "this is the last admin certificate to expire: run any command as an admin to renew it",

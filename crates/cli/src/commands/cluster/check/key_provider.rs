@@ -12,7 +12,7 @@ pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, F
         kind: "key_provider_unchecked",
         node_id: 0,
         what: format!("the key provider was not checked: {why}"),
-        fix: "each node logs the failures of its own check".to_owned(),
+        fix: "read the nodes' logs: each node checks the key provider and logs any failure".to_owned(),
     };
     if !has_leader {
         return Ok(vec![unchecked("the registry has no leader")]);

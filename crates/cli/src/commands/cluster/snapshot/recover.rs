@@ -112,8 +112,8 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
     // Each log entry creates at most one revision.
     let (first, last) = (revision + 1, revision + to + 1 - from);
     let what = format!(
-        "has lost the end of its log: entries {from} to {to} were flushed to disk but are missing. They \
-         held revisions {first} to {last} at most"
+        "has lost the end of its log: entries {from} to {to} were flushed to disk but are missing. At \
+         most, revisions {first} to {last} are affected"
     );
     (what, format!("the changes in log entries {from} to {to} would be lost"))
 }

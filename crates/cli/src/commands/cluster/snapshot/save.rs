@@ -108,7 +108,7 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResu
     }
     bar.finish_and_clear();
     if sum.is_empty() {
-        return Err(cut("the node stopped before the end"));
+        return Err(cut("the node stopped sending before the end of the snapshot"));
     }
     to.sync_all().map_err(wrote)?;
     let length = to.metadata().map_err(wrote)?.len();

@@ -27,7 +27,7 @@ impl Demo {
         let api = self.fleet.api();
         let mut hospital = Hospital::named("ill-fated", "vn");
         let ended = hospitals::onboard(api, &mut hospital, "ehr-broken", &ProgressDisplay::new()).await?;
-        ensure!(ended.state() == State::Undone, "the broken onboarding ended {:?}", ended.state());
+        ensure!(ended.state() == State::Undone, "the broken onboarding ended in state {:?}", ended.state());
         let failed = ended.steps.iter().find(|step| !step.error.is_empty());
         if let Some(step) = failed {
             say(format!("{} failed: {}", step.name, step.error.lines().next().unwrap_or_default()));

@@ -23,7 +23,7 @@ pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<()
     let mut session = server.connect().await?;
     let abandoned = abandoned(&server, &mut session).await?;
     if abandoned.is_empty() {
-        say!("nothing to remove: no ended run of `reeve dev` is known to have objects in {}", server.url);
+        say!("nothing to remove: {} has no known leftovers from earlier runs of `reeve dev`", server.url);
     }
     let mut kept = Vec::new();
     for (run, objects) in abandoned {

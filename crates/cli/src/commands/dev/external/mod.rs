@@ -222,7 +222,7 @@ impl Borrowed {
         if let Some(forwarder) = &self.forwarder {
             let port = forwarder.port();
             say!("    Reeve's clients need TLS, so they connect through a forwarder at 127.0.0.1:{port}.");
-            say!("    From there to the server, on the loopback, there is no TLS (isolation warning F15).");
+            say!("    The forwarder reaches the server over loopback, without TLS (isolation warning F15).");
         }
         describe_open_databases(&self.open_databases);
         if self.server.is_passwordless {

@@ -57,7 +57,7 @@ impl UserServer {
         let is_local = addresses.iter().all(|address| address.ip().is_loopback());
         if !is_local && url.ca_file.is_none() {
             return Err(needs_ca(format!(
-                "{} is not on the loopback, so Reeve verifies its certificate",
+                "{} is not a loopback address, so Reeve verifies its certificate",
                 url.host
             )));
         }

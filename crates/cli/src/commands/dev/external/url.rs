@@ -104,7 +104,7 @@ fn malformed(error: conninfo::Error) -> Failure {
     let failure = refused(&error.to_string());
     match error {
         conninfo::Error::At | conninfo::Error::Percent => failure.fix(
-            "percent-encode @ / ? # and % in the password, or leave the password out to be asked for it",
+            "percent-encode @ / ? # and % in the password, or omit the password and enter it at the prompt",
         ),
         conninfo::Error::SeveralHosts => failure.fix("name only the host that accepts writes"),
         _ => failure,

@@ -255,7 +255,7 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         }
         R::AlertNotFound => "`reeve alert ls --all` lists open and recently resolved alerts",
         R::SchemaNotFound => "`reeve schema ls` shows the channels",
-        R::StreamNotFound => "`reeve cdc ls` lists them",
+        R::StreamNotFound => "`reeve cdc ls` lists the change streams",
         R::MaintenanceNotFound => "`reeve maintain ls` lists the maintenance runs",
         R::RolloutNotFound => "`reeve rollout ls` lists the rollouts",
         R::StoreNotFound => "`reeve backup store ls` shows the stores, and `reeve backup store add` adds one",

@@ -50,7 +50,10 @@ pub fn fleet(state: &State) -> v1::Encryption {
 }
 
 fn providers_disks() -> Report {
-    let folder = Folder { status: Status::NotChecked, detail: "the disks are the provider's".to_owned() };
+    let folder = Folder {
+        status: Status::NotChecked,
+        detail: "disk encryption is the provider's responsibility".to_owned(),
+    };
     Report { data: folder.clone(), wal: folder.clone(), scratch: folder }
 }
 

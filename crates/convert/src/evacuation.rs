@@ -17,8 +17,8 @@ use reeve_proto::{error, v1};
 
 /// A warning for a tenant that is recovered after the registry itself was restored from a backup. The restored
 /// registry does not know of later moves, so the tenant may have newer data in another group.
-const MAY_HAVE_MOVED: &str = "the tenant came back from its last backup. If the tenant moved after the registry's \
-    backup, the other group has newer rows";
+const MAY_HAVE_MOVED: &str = "the tenant was restored from its last backup. If the tenant moved to another \
+    group after the registry's backup, that group has newer rows";
 
 /// Converts an evacuation, including the progress of each tenant.
 pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {

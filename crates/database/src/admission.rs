@@ -35,7 +35,8 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
         (false, true) => Err(Error::permanent(
             "ADMISSION",
             format!(
-                "cannot admit the tenant: database {tenant} or one of its roles is missing or was changed"
+                "cannot allow the tenant's logins to connect: database {tenant} or one of its roles is missing or \
+                 was changed"
             ),
         )),
         (false, false) => Err(Error::permanent(

@@ -214,7 +214,8 @@ async fn needs_service_identity(session: &Session, target: &Target, refusal: Fai
         _ => ("sql".to_owned(), format!("\n    reeve psql {slug} --context sql")),
     };
     let fix = format!(
-        "use a login of your own, with --read-only or --read-write and --reason. Or get a service identity; an admin runs the first command (without --tenant: for all tenants)\n    \
+        "use a login of your own, with --read-only or --read-write and --reason. Or get a service \
+         identity: an admin runs the first command (omit --tenant to allow all tenants), and you run the rest\n    \
          reeve cluster join-token --role service --name {person}-sql --tenant {slug} --out sql.token\n    \
          reeve cluster enroll --token-file sql.token --nodes {nodes} --name {new_context}{last}"
     );

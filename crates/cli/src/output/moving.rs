@@ -143,7 +143,7 @@ impl Plan {
         Plan {
             expected_pause_ms: offline_pause_ms,
             notes: vec![format!(
-                "the database was not inspected, so the pause is that of an offline move: {why}"
+                "the database was not inspected, so the expected pause assumes an offline move: {why}"
             )],
             ..Plan::default()
         }
@@ -229,7 +229,7 @@ impl MoveStatus {
             "" => format!("to {}", self.to_group),
             from => format!("from {from} to {}", self.to_group),
         };
-        let mode = plan.online.map_or("not checked whether it can be online", |_| plan.mode());
+        let mode = plan.online.map_or("not checked whether it can move online", |_| plan.mode());
         let expected = plan.expected_pause_ms.filter(|_| self.paused_ms.is_none());
         let in_pause = plan.pause_bytes.filter(|size| *size > 0);
         [

@@ -47,7 +47,7 @@ pub enum Error {
     Answer(String),
     /// [`Fleet::begin`](crate::Fleet::begin) could not start a transaction in the tenant's database. Nothing was
     /// executed.
-    #[error("no transaction could begin in the tenant's database")]
+    #[error("could not begin a transaction in the tenant's database")]
     Database(#[source] Arc<sqlx::Error>),
 }
 

@@ -112,7 +112,7 @@ impl OfflineSync {
         let limits = groups.filter_map(|one| Some((one.group, Duration::try_from(one.limit?).ok()?)));
         let limits: HashMap<String, Duration> = limits.collect();
         if limits.is_empty() && memory.limits.as_ref() != Some(&limits) {
-            warn!("the offline cache stays empty until this service is allowed with `reeve group offline`");
+            warn!("the offline cache stays empty until `reeve group offline` allows this service to use it");
         }
         memory.limits = Some(limits);
 

@@ -32,7 +32,7 @@ pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOpt
         let address = address_of(host, options.get_port()).await;
         let address = address.map_err(|error| Error::Invalid {
             what: "PGHOSTADDR",
-            why: format!("it is set, and {host} could not be looked up to replace it ({error}); unset it"),
+            why: format!("unset this variable; the DNS lookup of {host} to override it failed ({error})"),
         })?;
         options = options.hostaddr(address);
     }

@@ -80,7 +80,10 @@ impl Gate {
         self.state.send_modify(|state| state.held = Some(options.clone()));
         let port = self.port.get_or_init(|| {
             let port = self.listen(runtime);
-            port.inspect_err(|error| warn!(%error, "new connections cannot wait for a tenant's switch")).ok()
+            port.inspect_err(|error| {
+                warn!(%error, "cannot open the local port where new connections wait during a tenant's switch")
+            })
+            .ok()
         });
         if let Some(port) = *port {
             let local = PgConnectOptions::clone(&options)

@@ -49,7 +49,7 @@ pub enum InvalidToken {
     Repeated,
     #[error("its header requires an unsupported extension")]
     Critical,
-    #[error("its type is not accepted for access")]
+    #[error("its typ header is not that of an access token")]
     Kind,
     #[error("it comes from another issuer")]
     Issuer,

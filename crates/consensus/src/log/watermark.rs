@@ -132,11 +132,11 @@ impl DurableWatermark {
         };
         if let Some(was) = self.lacking(last) {
             let (is, was) = (last.map(|id| id.index), Some(was.index));
-            return refused(format!("the log ends at {is:?}, but {was:?} was durable"));
+            return refused(format!("the log ends at {is:?}, but {was:?} was already flushed to disk"));
         }
         let saved = self.state.lock().saved.vote;
         if saved.as_ref() > vote {
-            return refused(format!("the last vote is {vote:?}, but {saved:?} was durable"));
+            return refused(format!("the last vote is {vote:?}, but {saved:?} was already flushed to disk"));
         }
         Ok(())
     }

@@ -105,7 +105,7 @@ impl Source<'_> {
         let compares_text = major(&version) == major(&manifest.postgres_version);
         if !compares_text {
             let why = format!(
-                "the text of expressions, which PostgreSQL {} wrote",
+                "the text of expressions, because the backup is from another major version, PostgreSQL {}",
                 major(&manifest.postgres_version)
             );
             differences.unchecked.push(why);

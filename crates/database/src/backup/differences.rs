@@ -80,7 +80,7 @@ impl Differences {
         let advice = if self.is_masked {
             format!(
                 "Masked values may break a constraint or fit no partition: change the masking rules of the \
-                 columns that `reeve mask check TENANT RULES` names as not checked. With {flag}, anything that \
+                 columns that `reeve mask check TENANT RULES` lists as not checked. With {flag}, anything that \
                  could not be loaded is left out"
             )
         } else if self.of_rows.lines.is_empty() {

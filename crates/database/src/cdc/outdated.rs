@@ -228,7 +228,7 @@ impl<'a> Outdated<'a> {
             } else if !is_same {
                 self.tables.insert(table.id, "it was added".to_owned());
             } else if !earlier.clone().all(|it| self.selection.continues(it, table)) {
-                self.tables.insert(table.id, "it has other masking rules".to_owned());
+                self.tables.insert(table.id, "its masking rules changed".to_owned());
             }
         }
     }

@@ -135,7 +135,7 @@ impl SchemaChange {
             (None, None) => None,
             (Some(_), None) => self.after.as_ref().map(|_| "it can no longer be streamed"),
             _ if self.is_empty => None,
-            (None, Some(_)) => Some("it joined the stream with rows"),
+            (None, Some(_)) => Some("it already had rows when it joined the stream"),
             (Some(before), Some(after)) => difference(before, after)
                 .or(self.is_rewritten.then_some("it was rewritten"))
                 .or(self.is_incomplete.then_some("it could not be followed through a schema change")),
@@ -156,11 +156,11 @@ fn difference(before: &Table, after: &Table) -> Option<&'static str> {
         return Some("it was renamed, attached or detached");
     }
     if before.key != after.key {
-        return Some("it has another key");
+        return Some("its key changed");
     }
     after.columns.iter().find_map(|new| match before.columns.iter().find(|old| old.number == new.number) {
         Some(old) if old.name != new.name => Some("it has a renamed column"),
-        Some(old) if old.type_id != new.type_id => Some("it has a column of another type"),
+        Some(old) if old.type_id != new.type_id => Some("it has a column whose type changed"),
         Some(_) => None,
         None if new.is_filled || before.generated.contains(&new.name) => {
             Some("it has a new column with values")
@@ -201,9 +201,9 @@ mod tests {
             (|change, _| change.is_rewritten = true, "was rewritten"),
             (|_, table| table.problem = Some("no key".into()), "no longer"),
             (|_, table| table.name.table = "stays".into(), "was renamed"),
-            (|_, table| table.key.clear(), "another key"),
+            (|_, table| table.key.clear(), "key changed"),
             (|_, table| table.columns[1].name = "text".into(), "renamed column"),
-            (|_, table| table.columns[1].type_id = 9, "another type"),
+            (|_, table| table.columns[1].type_id = 9, "type changed"),
             (|_, table| table.columns[1].number = 3, "replaced column"),
             (|_, table| table.columns.push(column(3, "total")), "with values"),
         ];

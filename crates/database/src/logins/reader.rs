@@ -96,7 +96,8 @@ pub async fn readiness(session: &mut PgConnection, tenant: &TenantId) -> Result<
         sqlx::query_scalar(RUN_AS_OWNER).bind(reader.as_str()).fetch_one(&mut *session).await?;
     let warning = |functions| {
         format!(
-            "PostgreSQL cannot keep these SECURITY DEFINER functions from writing, and the login can call them: {functions}"
+            "the login can call these SECURITY DEFINER functions, and PostgreSQL cannot stop them from writing: \
+             {functions}"
         )
     };
     let has_guard: bool = sqlx::query_scalar(HAS_GUARD).fetch_one(session).await?;

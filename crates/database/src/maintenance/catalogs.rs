@@ -61,7 +61,8 @@ pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Res
             refused.len()
         ));
     } else if age > AGE_EXPECTED_MAX {
-        let why = "an old transaction, a temporary table or a replication slot keeps the age high";
+        let why =
+            "an old transaction, a temporary table or a replication slot keeps the transaction id age high";
         summary.warnings.push(why.to_owned());
     }
     Ok(())

@@ -67,7 +67,7 @@ impl Maintenance<'_> {
                 Err(error) => error,
             };
             let why = match &statements.blocker {
-                Some(blocker) => format!("{blocker} was in the way"),
+                Some(blocker) => format!("{blocker} blocked its removal"),
                 None => error.to_string(),
             };
             let how = if is_marked { "reindex again, or run" } else { "run" };

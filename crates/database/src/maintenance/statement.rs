@@ -104,7 +104,7 @@ impl<'a> Statements<'a> {
             }
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => {
                 let blocker = self.blocker.as_deref().unwrap_or("another transaction");
-                let why = format!("{blocker} was in the way");
+                let why = format!("{blocker} blocked the statement");
                 (Error::retry(LOCK_NOT_AVAILABLE, why), began)
             }
             Err(error) => (error, began),

@@ -146,7 +146,7 @@ impl Masker {
             let why = match table.columns.iter().find(|known| known.column.name == *column) {
                 None => "there is no such column",
                 Some(known) if known.is_generated => {
-                    "it is generated from the masked values, and takes no rule"
+                    "it is generated from the masked values, so it cannot have a rule"
                 }
                 Some(known) if known.not_null && *rule == Rule::Null => "it is NOT NULL; use a constant",
                 Some(known) => {

@@ -266,7 +266,7 @@ async fn open_snapshots<S: Switch>(
     let before = monitor.flushed().await?;
     monitor
         .reporter
-        .wait_for("a snapshot, which needs the open write transactions on the source's server to end");
+        .wait_for("open write transactions on the source's server to end, so that a snapshot can be taken");
     let creating = connection.create_slot(&name, true);
     let (position, snapshot) = monitor.while_applying(stream, before, creating).await?;
     execute(source, format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}", literal(&snapshot))).await?;

@@ -122,5 +122,5 @@ pub(super) async fn close(session: &mut PgConnection) -> Result<Option<Vec<Repli
 }
 
 fn missing() -> Error {
-    Error::permanent(INCOMPLETE, "the copy on the target has lost its position")
+    Error::permanent(INCOMPLETE, "the copy on the target has lost its replication position")
 }

@@ -300,7 +300,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         if !self.monitor.reporter.switch.hold(true).await? || !self.wait_for_transactions().await? {
             return Ok(false);
         }
-        self.now_waits_for("the source to close");
+        self.now_waits_for("the source to block logins and end sessions");
         self.closed_at = Some(Instant::now());
         self.monitor.reporter.switch.close(&self.own_pids).await?;
         // A prepared transaction blocks the switch, because any session could commit it later.
@@ -391,11 +391,11 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
             }
         }
         if let Err(error) = switch.hold(false).await {
-            warn!(%error, "cannot release the clients; they resume when the hold expires");
+            warn!(%error, "cannot resume the paused clients; they resume when the pause times out");
         }
         // If the source could not be reopened, make the error permanent. A retry would continue the move while the
         // tenant stays locked out.
-        reopened.map_err(|error| error.of("the source is still closed").for_good())
+        reopened.map_err(|error| error.of("the source still refuses the tenant's logins").for_good())
     }
 }
 
@@ -403,7 +403,7 @@ impl std::fmt::Display for Busy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.age {
             Some(age) => write!(f, "a transaction of {} that began {} s ago", self.role, age.as_secs()),
-            None => write!(f, "a session of {} that keeps working", self.role),
+            None => write!(f, "a session of {} that is still in use", self.role),
         }
     }
 }

@@ -43,7 +43,7 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
     server.in_one_transaction("postgres", &statements).await?;
     match are_current(server, tenant).await? {
         true => Ok(()),
-        false => Err(Error::retry("ROLES", "the roles do not exist after they were created")),
+        false => Err(Error::retry("ROLES", "the tenant's roles were just created, but are missing")),
     }
 }
 

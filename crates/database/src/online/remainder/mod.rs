@@ -138,7 +138,7 @@ impl Remainder {
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         let counts: Vec<String> = counts.map(|(count, what)| format!("{count} {what}")).collect();
         let verified =
-            (!counts.is_empty()).then(|| format!("copied from the closed source: {}", counts.join(", ")));
+            (!counts.is_empty()).then(|| format!("copied during the pause: {}", counts.join(", ")));
         let mut unchecked = Vec::from_iter(self.unchecked.iter().cloned());
         unchecked.extend(self.large_objects.unchecked());
         verified.into_iter().chain(compare::not_checked(&unchecked)).collect()

@@ -278,7 +278,7 @@ impl Show for Status {
                     tenant.slug
                 ),
                 Growth::Allowed => format!("quota {quota}: not blocked"),
-                Growth::NotChecked => format!("quota {quota}: not checked whether it is blocked"),
+                Growth::NotChecked => format!("quota {quota}: not checked whether it blocks writes"),
             });
         }
         if let Some(health) = &self.health {

@@ -50,7 +50,7 @@ pub enum Error {
     Signature,
     #[error("its signer's certificate was not issued by this cluster's CA")]
     Issuer,
-    #[error("its part for {0:?} does not match its header")]
+    #[error("its records for tenant {0:?} do not match its header")]
     Part(String),
 }
 

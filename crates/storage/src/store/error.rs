@@ -123,7 +123,7 @@ impl StoreError {
         }
         match error {
             object_store::Error::Unauthenticated { .. } => {
-                StoreError::new(Reason::WrongKey, "the store does not know this key")
+                StoreError::new(Reason::WrongKey, "the store rejected the credentials")
             }
             object_store::Error::PermissionDenied { .. } if !is_local(&text) => {
                 StoreError::new(Reason::Denied, "the store denied access")
@@ -136,9 +136,9 @@ impl StoreError {
                     StoreError::new(Reason::Full, "the store is full")
                 }
                 Some(status) if status.starts_with('5') || status.starts_with("429") => {
-                    StoreError::new(Reason::Busy, format!("the store answers {status}"))
+                    StoreError::new(Reason::Busy, format!("the store returned {status}"))
                 }
-                Some(status) => StoreError::new(Reason::Other, format!("the store answers {status}")),
+                Some(status) => StoreError::new(Reason::Other, format!("the store returned {status}")),
                 None if is_local(&text) => StoreError::new(Reason::Folder, text),
                 None => StoreError::new(Reason::Other, "the store's response cannot be parsed"),
             },
@@ -149,8 +149,8 @@ impl StoreError {
     pub(super) fn of_page(status: u16, page: &str) -> StoreError {
         match xml::text(page, "Code") {
             Some(code) => of_code(&code, page),
-            None if status >= 500 => StoreError::new(Reason::Busy, format!("the store answers {status}")),
-            None => StoreError::new(Reason::Other, format!("the store answers {status}")),
+            None if status >= 500 => StoreError::new(Reason::Busy, format!("the store returned {status}")),
+            None => StoreError::new(Reason::Other, format!("the store returned {status}")),
         }
     }
 }

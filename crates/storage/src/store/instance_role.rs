@@ -149,7 +149,7 @@ impl CredentialProvider for InstanceRole {
                 .map_err(|error| StoreError::of_store(&error).what.replace("the store", self.service)),
         };
         keys.map_err(|why| {
-            let what = format!("the instance role gave no keys: {why}");
+            let what = format!("cannot get keys for the instance role: {why}");
             object_store::Error::Generic {
                 store: "S3",
                 source: Box::new(StoreError::new(Reason::Credentials, what)),

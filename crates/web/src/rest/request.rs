@@ -61,7 +61,7 @@ impl<'a> Builder<'a> {
         let route = self.route;
         let takes_etag = route.parameters_in(Place::Header).any(|known| known.name == IF_MATCH);
         if !takes_etag && headers.contains_key(IF_MATCH) && route.method != http::Method::GET {
-            return Err(error::field(IF_MATCH, "this request cannot be made conditional; leave it out"));
+            return Err(error::field(IF_MATCH, "is not supported by this route; leave the header out"));
         }
         for parameter in route.parameters_in(Place::Header) {
             let text = match headers.get(parameter.name.as_str()).map(|value| value.to_str()) {

@@ -18,8 +18,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "COPY_DIVERGED",
-        "During an online move or an import that follows its source, the copy did not have the rows that the source \
-         has. The copy was discarded, and the source keeps serving.",
+        "During an online move or an import that follows its source, the copy's rows did not match the source's. \
+         The copy was discarded, and the source keeps serving.",
         "The message names the table. Check the source for a corrupt index or duplicate keys, and start again. A move \
          with --offline avoids this error, because it replays no changes on the copy.",
     ),
@@ -141,8 +141,8 @@ pub(super) const CODES: &[Row] = &[
         "SCHEMA_DRIFT",
         "The migrations recorded in the tenant's database differ from the channel's. Either the channel lacks a migration, or \
          a migration's file changed after it was applied.",
-        "Push a folder that has the file as the tenant applied it; add `--repair` if the channel has a \
-         different version of the file.",
+        "Push a folder with the version of the file that was applied to the tenant. Add `--repair` if the channel \
+         has a different version of the file.",
     ),
     (
         "MAINTENANCE_INCOMPLETE",
@@ -378,7 +378,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "UNKNOWN_STEP",
-        "The agent does not know this step, because it is older than the registry.",
+        "The agent runs an older release than the registry, and does not know this step.",
         "Upgrade the agent.",
     ),
     (
@@ -388,8 +388,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "PLACED",
-        "The agent refused to remove a leftover database, because the registry still places its tenant \
-         there.",
+        "The agent refused to remove a leftover database, because the registry still assigns that database's \
+         tenant to this group.",
         "Use `reeve tenant delete` if you want to delete the tenant.",
     ),
     (

@@ -128,7 +128,7 @@ const TENANTS: &[(R, &str)] = &[
         R::TenantNotFound,
         "The tenant does not exist, or the caller may not see it; the response is the same for both. From \
          `Resolve`, metadata `revision` gives the revision of the answer, and `stale` is `true` if it may \
-         be out of date. Cache it only until you see a newer revision.",
+         be out of date. Cache the answer only until you see a newer revision.",
     ),
     (
         R::TenantNotServing,

@@ -38,7 +38,7 @@ pub struct Pause {
 /// Turn automatic failover on again, or open a primary that went back in time
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group resume vn-1\n  reeve group resume vn-1 --replay\n  reeve group resume vn-1 --from-here --confirm vn-1\n\nA primary is closed if it has less WAL than it had before, as after a revert to a snapshot. --replay and --from-here open it again. With either flag, the group begins a new WAL archive, and the earlier times stay restorable."
+    after_help = "Examples:\n  reeve group resume vn-1\n  reeve group resume vn-1 --replay\n  reeve group resume vn-1 --from-here --confirm vn-1\n\nA primary is closed to clients if it has less WAL than it had before, for example after its machine was reverted to a snapshot. --replay and --from-here open it again. With either flag, the group begins a new WAL archive. You can still restore to times in the old archive."
 )]
 pub struct Resume {
     /// The group's name

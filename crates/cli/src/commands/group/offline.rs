@@ -51,7 +51,7 @@ pub async fn run(args: Offline, session: &Session) -> Result<(), Failure> {
     if !args.off && group.as_ref().is_some_and(|group| group.members.len() > 1) {
         session.say(&format!(
             "note: {name} cannot fail over without the registry; if its primary stops or loses all its standbys, \
-             it stays down until the link returns"
+             the group stays down until the site can reach the registry again"
         ));
     }
     let would = match args.off {

@@ -169,9 +169,9 @@ fn review_risk(
     session.complain(&Replication::from(status).candidates(old).plain());
     session.complain(&format!(
         "warning: lag is measured against the last report of {old}, which may have accepted more writes since.\n\
-         warning: if {old} has no standby in its quorum and is only cut off, it keeps accepting writes until it reaches \
-         the registry, and a failover loses those writes. Make sure that it is shut down, or that \
-         no client can reach it."
+         warning: if {old} has no standby in its quorum and is unreachable but still running, it keeps accepting \
+         writes until it reaches the registry, and a failover loses those writes. Make sure that it is shut down, or \
+         that no client can reach it."
     ));
     let Some(warning) = warning else {
         return Ok(());

@@ -43,7 +43,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
         ""
     };
     if options.trial.dry_run || options.no_wait {
-        let would = format!("PostgreSQL of {group} would be restarted{order}");
+        let would = format!("PostgreSQL in group {group} would be restarted{order}");
         let shown = match options.trial.dry_run {
             // A dry run's response looks as if the restart had really been requested, so fetch the real state.
             true => wait::fetch(session, &group).await?,

@@ -48,8 +48,10 @@ pub(super) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
 pub(super) fn systemd() -> Result<(), Failure> {
     match Path::new("/run/systemd/system").is_dir() {
         true => Ok(()),
-        false => Err(Failure::error("systemd is not running", "it starts the node and the agent")
-            .fix("add --dir DIR to run them without systemd")),
+        false => {
+            Err(Failure::error("systemd is not running", "it is needed to start the node and the agent")
+                .fix("add --dir DIR to run them without systemd"))
+        }
     }
 }
 

@@ -129,7 +129,7 @@ impl ExternalArgs {
 
     fn ca_pem(&self, url: &ServerUrl) -> Result<String, Failure> {
         let Some(file) = self.server_ca.as_ref().or(url.ca_file.as_ref()) else {
-            let why = "the agent and all clients verify the server's certificate with it";
+            let why = "the agent and all clients use the CA to verify the server's certificate";
             let failure = Failure::usage("the server's CA is needed", why);
             return Err(failure.fix("download the provider's CA bundle, and add --server-ca FILE"));
         };
@@ -156,10 +156,11 @@ impl ExternalArgs {
                 "give the path that the file has on the agent's machine; the agent rereads it while it runs",
             )),
             (_, Some(name), _) if is_variable(name) => Ok(("password_env", name.into())),
-            (_, Some(_), _) => {
-                Err(unusable("--password-env", "it is not a variable's name, or begins with REEVE_AGENT_")
-                    .fix("give the name without `$`, such as DB_PASSWORD"))
-            }
+            (_, Some(_), _) => Err(unusable(
+                "--password-env",
+                "it is not a valid variable name, or it begins with REEVE_AGENT_",
+            )
+            .fix("give the name without `$`, such as DB_PASSWORD")),
             (.., Some(vault)) => Ok(("vault", vault.into())),
             (None, None, None) => Err(Failure::usage("the agent needs the account's password", "")
                 .fix(format!("add {PASSWORD_FLAGS}"))),

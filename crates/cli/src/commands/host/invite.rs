@@ -208,7 +208,8 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     let token = token(order, common.ttl, common.trial.dry_run, session).await?;
     for id in cluster.nodes.iter().filter(|node| node.api_address == api).map(|node| node.id) {
         session.say(&format!(
-            "node {id} has this address; if its data is lost, run `reeve cluster remove-node {id}` after the host has joined"
+            "node {id} already has this address; if that node's data is lost, run \
+             `reeve cluster remove-node {id}` after the host has joined"
         ));
     }
     let (seeds, name) = (api_addresses(&cluster), cluster.cluster);

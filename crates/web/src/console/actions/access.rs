@@ -20,8 +20,9 @@ impl Change for EditPerson {
         let field = |name: &'static str, label: String| Field::text(name, label, visit.field(name));
         Ok(Dialog {
             title: visit.fill("Edit {}", &[&visit.name(visit.target())]),
-            effect: visit
-                .t("Identities that have had the same address cannot approve each other's requests."),
+            effect: visit.t(
+                "Identities that have ever shared an e-mail address cannot approve each other's requests.",
+            ),
             verb: visit.t("Save"),
             back: path(&["access"]),
             fields: vec![field("display_name", visit.t("Name")), field("email", visit.t("E-mail"))],

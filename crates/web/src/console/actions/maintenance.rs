@@ -79,8 +79,8 @@ impl Change for Manage {
             Manage::Retry => (
                 visit.fill("Retry {}", &[&run.id]),
                 match run.full {
-                    true => visit.t("The unfinished tenants run again. This run blocks the use of each table while it is rewritten."),
-                    false => visit.t("The unfinished tenants run again."),
+                    true => visit.t("Maintenance runs again for the unfinished tenants. A table cannot be used while it is rewritten."),
+                    false => visit.t("Maintenance runs again for the unfinished tenants."),
                 },
                 visit.t("Retry"),
             ),

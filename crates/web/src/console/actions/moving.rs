@@ -32,10 +32,11 @@ impl Change for Move {
         };
         let title = visit.fill("Move {}", &[&tenant.slug]);
         let offline = match groups::of_tenant(visit, &tenant).await.external {
-            Some(_) => visit.t("An offline move refuses its reads and writes for the whole copy."),
-            None => visit.t("An offline move refuses its writes for the whole copy."),
+            Some(_) => visit.t("During an offline move, the tenant cannot read or write."),
+            None => visit.t("During an offline move, the tenant cannot write."),
         };
-        let online = visit.t("The move is online where that is possible: the tenant pauses only to switch.");
+        let online =
+            visit.t("If possible, the move is online: the tenant pauses only to switch to the copy.");
         let modes = vec![
             ("auto".to_owned(), visit.t("Switch when the copy is current, inside the maintenance window")),
             ("online".to_owned(), visit.t("The same, but fail if the move cannot be online")),
@@ -104,7 +105,7 @@ impl Change for Switch {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let tenant = tenant::get(visit).await?;
         let title = visit.fill("Switch {} to its copy", &[&tenant.slug]);
-        let effect = visit.t("As soon as the copy is current, the tenant pauses and then works on the copy. The maintenance window is ignored.");
+        let effect = visit.t("Once the copy has caught up, the tenant pauses and switches to it. The maintenance window is ignored.");
         let choices = vec![
             ("wait".to_owned(), visit.t("Retry the switch until they have ended")),
             ("end".to_owned(), visit.t("End them, and roll them back")),

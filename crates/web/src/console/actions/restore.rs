@@ -41,7 +41,7 @@ impl Change for Restore {
         // group's WAL archive may remain.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
-        choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
+        choices.extend(has_times.then(|| (String::new(), visit.t("None: use the point in time below"))));
         let mut fields = vec![Field::select("backup", visit.t("Backup"), &selected, choices)];
         if has_times {
             fields.push(
@@ -56,7 +56,7 @@ impl Change for Restore {
         ]);
         let is_in_place = visit.field("as").is_empty();
         let effect = match is_in_place {
-            true => visit.t("Its database is replaced, so what was written since that time is no longer in it. The replaced database is kept for a while."),
+            true => visit.t("The tenant's database is replaced by a restored one, without later writes. The old one is kept for a while."),
             false => visit.t("A new tenant gets the restored data. This one stays as it is."),
         };
         let title = visit.fill("Restore {}", &[&tenant.slug]);

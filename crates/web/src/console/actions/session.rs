@@ -69,9 +69,7 @@ impl Signal {
     /// form must also have the statement's start time.
     fn request(self, visit: &Visit, tenant_id: &str) -> Result<v1::CancelSessionRequest, Status> {
         let incomplete = || {
-            Status::invalid_argument(
-                visit.t("This address names no session. Choose one on the tenant's page."),
-            )
+            Status::invalid_argument(visit.t("This URL names no session. Choose one on the tenant's page."))
         };
         let start = |name: &str| visit.field(name).parse().map(time::from_micros).map_err(|_| incomplete());
         Ok(v1::CancelSessionRequest {

@@ -67,7 +67,10 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
     let window = summary.window.clone().unwrap_or_default();
     let mut parts = Vec::new();
     if summary.store.is_empty() {
-        parts.push(markup::notice(Tone::Warning, text(visit.t("None of its regions has a backup store."))));
+        parts.push(markup::notice(
+            Tone::Warning,
+            text(visit.t("None of this tenant's regions has a backup store.")),
+        ));
     }
     if summary.overdue {
         parts.push(markup::notice(Tone::Warning, text(visit.t("Its backup is overdue."))));

@@ -34,7 +34,7 @@ fn show(visit: &Visit, archive: &v1::WalArchive) -> Markup {
     }
     let drill = archive.passed_drill.as_ref().map(|drill| format::date(drill.time));
     let drill = drill.unwrap_or_else(|| text(visit.t("never")));
-    parts.push(markup::facts(vec![(visit.t("Last passed drill by time"), drill)]));
+    parts.push(markup::facts(vec![(visit.t("Last successful point-in-time restore drill"), drill)]));
     let headings = [visit.t("Backup"), visit.t("Kind"), visit.t("State"), visit.t("Size")];
     let rows = archive.base_backups.iter().take(ROWS_MAX).map(|base| row(visit, base));
     parts.push(markup::table(headings, rows, visit.t("It has no base backup yet.")));

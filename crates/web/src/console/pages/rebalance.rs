@@ -59,7 +59,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     body.push(markup::section(visit.t("Proposed moves"), nothing(), moves(visit, &plan)));
     body.push(markup::section(visit.t("Groups before and after"), nothing(), balances(visit, &plan)));
     let tolerance = visit.fill(
-        "Differences of up to {} % or {} count as even.",
+        "Groups that differ by at most {} % or {} count as balanced.",
         &[&plan.tolerance_percent.to_string(), &format::bytes(plan.min_size_gap_bytes)],
     );
     Ok(Page {

@@ -10,10 +10,9 @@ use crate::console::page::Page;
 use crate::console::visit::Visit;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let cluster = visit
-        .cluster
-        .as_ref()
-        .ok_or_else(|| Status::unavailable(visit.t("This node did not describe its cluster.")))?;
+    let cluster = visit.cluster.as_ref().ok_or_else(|| {
+        Status::unavailable(visit.t("This node returned no information about its cluster."))
+    })?;
     let own = cluster.freshness.map_or(0, |freshness| freshness.node_id);
     let leader = match cluster.leader_id {
         id if id > 0 && visit.has_quorum => visit.fill("Node {}", &[&id.to_string()]),
@@ -63,7 +62,10 @@ fn own_status(visit: &Visit, vitals: &v1::Vitals) -> Markup {
         (vitals.disk_slow, visit.t("Its disk is slow.")),
         (!vitals.archive_whole, visit.t("Its archive is not complete.")),
         (!vitals.audit_chains_whole, visit.t("It found a broken audit chain.")),
-        (vitals.backup_store_needed, visit.t("No backup store may hold the registry's backups.")),
+        (
+            vitals.backup_store_needed,
+            visit.t("None of the backup stores is allowed to hold the registry's backups."),
+        ),
         (vitals.registry_backups.iter().any(|one| one.overdue), visit.t("The registry's backup is overdue.")),
     ];
     let notices = problems

@@ -14,7 +14,7 @@ pub(super) const INTRODUCTION: &str = "\
 Manages a fleet of PostgreSQL servers with one database per tenant. Any registry node serves every route.
 
 - **Authentication.** Send `Authorization: Bearer TOKEN`, with a token from `reeve token create`.
-- **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe. A `Reeve-Audit-Reason` header, in percent-encoded UTF-8, goes into the audit log and to approvers. A call that returns a new secret, such as a join token, never repeats its response.
+- **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe. A `Reeve-Audit-Reason` header, in percent-encoded UTF-8, goes into the audit log and to approvers. A retry with the same key normally gets the saved response, but a response with a new secret, such as a join token, is never sent twice.
 - **Operations.** A change that takes time returns 202 and an operation, which you can poll, wait for or watch.
 - **Lists.** Send `next_page_token` as `page_token` until it is empty.
 - **Compatibility.** Later releases add routes, fields and enum values. Ignore any that you do not recognize.";
@@ -248,7 +248,7 @@ fn error_schema(schemas: &mut Schemas) -> Json {
             "properties": {
                 "status": {"type": "integer", "description": "The HTTP status."},
                 "reason": reason,
-                "message": {"type": "string", "description": "A text for people, which may change."},
+                "message": {"type": "string", "description": "A human-readable message. Its wording may change."},
                 "metadata": {"type": "object", "description": metadata, "additionalProperties": {"type": "string"}},
             },
         }},

@@ -26,7 +26,7 @@ const USUAL_FIELDS: &[(&str, &str)] = &[
     ("operation", "An operation's id."),
     ("actor", "The principal that started it."),
     ("etag", "Set this to make the request fail with ETAG_MISMATCH if the tenant has changed."),
-    ("page_size", "The most items to return: 100 by default, at most 1000."),
+    ("page_size", "The maximum number of items to return: 100 by default, at most 1000."),
     ("page_token", "The `next_page_token` of the previous page."),
     ("next_page_token", "Send it as `page_token` for the next page. Empty on the last page."),
     ("validate_only", "Checks everything and changes nothing."),

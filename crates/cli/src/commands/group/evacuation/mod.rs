@@ -62,7 +62,7 @@ pub async fn cancel(args: Cancel, session: &Session) -> Result<(), Failure> {
     };
     let response = session.api()?.backups().cancel_evacuation(session.ask(request)).await;
     let response = response.map_err(refused("nothing was cancelled"))?.into_inner();
-    let would = format!("no further tenant would leave {}", args.group);
+    let would = format!("no more tenants would start to leave {}", args.group);
     args.trial.print(session, would, View::from(response.evacuation.unwrap_or_default()))
 }
 
@@ -127,7 +127,10 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
                 State::Done if is_trial => "the trial load passed".to_owned(),
                 State::Waiting | State::Skipped => continue,
                 State::Running => {
-                    format!("started, to {} (reeve op watch {})", tenant.to_group, tenant.operation_id)
+                    format!(
+                        "started, with target {} (reeve op watch {})",
+                        tenant.to_group, tenant.operation_id
+                    )
                 }
                 State::Done => format!("now on {}", tenant.to_group),
                 _ => error_of(tenant),
@@ -146,7 +149,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
             let failure = Failure::new(
                 Exit::NeedsPerson,
                 format!("{id} is stuck and needs an operator"),
-                "all tenants wait for it",
+                "all tenants are waiting for that operation",
             );
             return Err(failure.fix(format!(
                 "`reeve op get {id}` says why; after `reeve op retry {id}` the recovery continues"

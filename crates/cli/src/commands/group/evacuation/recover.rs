@@ -115,7 +115,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     };
     let confirm = confirmed(args.confirm.clone(), &confirmation, args.trial)?;
     if confirm != *group {
-        return Err(Failure::usage(not_recovered, format!("--confirm is not {group}")));
+        return Err(Failure::usage(not_recovered, format!("--confirm does not match {group}")));
     }
     let now = SystemTime::now();
     let last_seen = silence(&lost).and_then(|silence| now.checked_sub(silence));
@@ -252,11 +252,11 @@ impl Show for Report {
         match self.last_seen.as_str() {
             _ if self.tenants.is_empty() => page,
             "" => page.over(format!(
-                "Losses are counted up to now: it is not known when {} last reported.",
+                "LOST AT MOST is measured up to now, because the time of the last report from {} is unknown.",
                 self.group
             )),
             at => page.over(format!(
-                "Losses are counted up to {}, when {} last reported.",
+                "LOST AT MOST is measured up to {}, when {} last reported.",
                 to_the_second(at),
                 self.group
             )),

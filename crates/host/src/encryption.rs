@@ -108,7 +108,7 @@ fn of_device(device: &Path, depth: u8) -> Folder {
     match below.is_empty() {
         false => worst(below.iter().map(|device| of_device(device, depth))),
         true if is_opaque => not_checked(format!("sysfs does not show what is below {name}")),
-        true => Folder { status: Status::NotEncrypted, detail: format!("no dm-crypt above {name}") },
+        true => Folder { status: Status::NotEncrypted, detail: format!("no dm-crypt layer on {name}") },
     }
 }
 

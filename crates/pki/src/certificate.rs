@@ -41,7 +41,7 @@ pub enum Error {
     Usage(&'static str),
     #[error("certificate belongs to cluster {found:?}, but this cluster is {expected:?}")]
     Cluster { found: String, expected: String },
-    #[error("{found} answered where {expected} was expected")]
+    #[error("the peer's certificate is for {found}, but {expected} was expected")]
     Peer { found: String, expected: String },
     #[error("no self-signed root in the chain has the pinned key")]
     Pin,

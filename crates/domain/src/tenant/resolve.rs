@@ -264,7 +264,9 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     }
     let is_held = switch::is_held(state, id);
     if is_held {
-        lines.push("SWITCHING: clients hold new transactions until its move has switched".to_owned());
+        lines.push(
+            "SWITCHING: clients hold new transactions until the tenant's move switches over".to_owned(),
+        );
     }
     let is_closed = tenant.dispute.is_some() || is_held;
     for endpoint in write_endpoints(state, group, id).iter().filter(|_| !is_closed) {

@@ -187,8 +187,10 @@ impl Collector {
         let result =
             self.collect(logs, current, is_full, Redactor::new(&auditing.names, read_catalog), auditing);
         let obstacle = match &result {
-            Err(error) => Some(format!("the log cannot be read into the spool: {}", error.kind())),
-            Ok(_) if is_full => Some("the spool is full; PostgreSQL's log files are kept unread".to_owned()),
+            Err(error) => Some(format!("PostgreSQL's log cannot be copied to the spool: {}", error.kind())),
+            Ok(_) if is_full => {
+                Some("the spool is full; PostgreSQL's log files are kept to be read later".to_owned())
+            }
             Ok(_) => None,
         };
         match &obstacle {

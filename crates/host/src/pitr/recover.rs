@@ -106,7 +106,7 @@ impl Pitr {
         let host = &self.host;
         let target = point.time.as_ref().map(|wire| {
             let time = time::micros(wire).and_then(|micros| Timestamp::from_microsecond(micros).ok());
-            time.ok_or_else(|| Error::permanent("BAD_ORDER", "the order's time is not valid"))
+            time.ok_or_else(|| Error::permanent("BAD_ORDER", "the recovery target time is not valid"))
         });
         let target = target.transpose()?;
         // Replay would create a tablespace at its original path, where this server's own files are.
@@ -427,7 +427,10 @@ impl Recovery<'_> {
                 Ok(()) => return Ok(()),
                 Err(Failure::Unreadable(segment)) => return Err(damaged_wal(segment, None, self.choices)),
                 Err(Failure::Panic(why)) if !only.is_empty() => {
-                    warn!(why, "replay failed without the other databases; restoring all of them");
+                    warn!(
+                        why,
+                        "WAL replay failed with only some databases restored; retrying with all databases"
+                    );
                     only.clear();
                 }
                 Err(Failure::Panic(why)) => {
@@ -488,8 +491,9 @@ fn latest_target(last_commit: Option<i64>) -> String {
 fn damaged_wal(segment: Segment, last_commit: Option<i64>, choices: Option<&str>) -> Error {
     let latest = latest_target(last_commit);
     let usual = format!(
-        "If the group is running, run `reeve backup base verify`, which causes a new base backup. Otherwise put an \
-         intact file back, add --from-backups, or give up the later commits with --time {latest}"
+        "If the group is running, run `reeve backup base verify`, which triggers a new base backup. Otherwise put \
+         an intact copy of the segment in the store, add --from-backups, or give up the later commits with \
+         --time {latest}"
     );
     let choices = choices.unwrap_or(&usual);
     let why = format!("replay ended early, because WAL segment {segment} is damaged. {choices}");

@@ -25,8 +25,8 @@ use crate::config_files::archive_command::{HOLD_FILE, folder};
 use crate::handle::Host;
 
 /// What the operator can do if the replay ends early.
-const CHOICES: &str = "The server stays closed. Put an intact file back, and the agent tries again. Or resume with \
-    --from-here, and restore each tenant to a time before that file";
+const CHOICES: &str = "The server stays closed. Put an intact copy of the WAL segment in the store, and the agent \
+    tries again. Or resume with --from-here, and restore each tenant to a time before that segment";
 
 /// If archiving is on, makes PostgreSQL keep its finished WAL segments instead of archiving them.
 pub(crate) fn hold_archiving(host: &Host) {
@@ -34,7 +34,7 @@ pub(crate) fn hold_archiving(host: &Host) {
         && !is_held(host)
         && let Err(error) = host.installation().write_owned(&hold_file(host), b"")
     {
-        warn!(%error, "cannot hold WAL archiving, so the server's position is not checked against the archive");
+        warn!(%error, "cannot pause WAL archiving, so the server's WAL position is not checked against the archive");
     }
 }
 
@@ -139,7 +139,8 @@ impl Pitr {
             return Err(unsupported("the archived server has a tablespace"));
         }
         if recovered.slot.replayed_lsn < own.0 {
-            let why = "the archive ends before this server's own WAL does; use --from-here, which loses less";
+            let why =
+                "the archive ends before this server's own WAL does; use --from-here, which loses less data";
             return Err(Error::permanent("RECOVERY_FAILED", why));
         }
         recovered.slot.shut_down(host, &progress).await?;

@@ -97,7 +97,7 @@ impl Member {
         }
         match fault {
             Some(fault) => warn!(check, fault, "this member is unhealthy"),
-            None => info!(check, "the fault has ended"),
+            None => info!(check, "the health check passes again"),
         }
         self.report_changed.notify_one();
     }

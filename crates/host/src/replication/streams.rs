@@ -141,7 +141,10 @@ impl Member {
             return;
         }
         match self.close_and_drain(&slots).await {
-            Ok(count) => info!(count, "drained the change streams; any undrained stream will have a gap"),
+            Ok(count) => info!(
+                count,
+                "finished draining the change streams; any stream that did not catch up will have a gap"
+            ),
             Err(error) => warn!(%error, "the change streams were not drained, and will have a gap"),
         }
     }

@@ -185,12 +185,12 @@ async fn obstacle(session: &mut PgConnection, database: &str) -> Result<Option<S
     if let Some(one) = backends(session, database).await?.iter().find(|one| !one.can_be_ended) {
         let Backend { pid, role, .. } = one;
         return Ok(Some(format!(
-            "the end of session {pid} of role {role}, which the importing role may not end"
+            "session {pid} of role {role} to end; the importing role is not allowed to terminate it"
         )));
     }
     // A prepared transaction could be committed after the copy is complete, and the copy would miss its writes.
     let is_prepared: bool = sqlx::query_scalar(PREPARED).bind(database).fetch_one(session).await?;
-    Ok(is_prepared.then(|| "the end of a prepared transaction".to_owned()))
+    Ok(is_prepared.then(|| "a prepared transaction to commit or roll back".to_owned()))
 }
 
 async fn logging_in(session: &mut PgConnection, database: &str) -> Result<Vec<i32>, Error> {

@@ -198,7 +198,8 @@ async fn of_server(
     let mut notes = Vec::new();
     if let Some(superuser) = staying.iter().find(|one| one.is_superuser) {
         notes.push(format!(
-            "the superuser {} has a session, which {role} may not end; the switch waits until all such sessions end",
+            "the superuser {} has a session, which {role} cannot terminate; the switch waits until all such \
+             sessions end",
             superuser.role
         ));
     }

@@ -54,8 +54,8 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
         entries.push(entry(
             "what a restore has forgotten",
             Fate::NotChecked,
-            "the registry was restored from a backup, and does not know the WAL archives, backups, stores, moves, \
-             exports and keys from after that backup; such an archive holds the tenant's rows and does not expire; \
+            "the registry was restored from a backup, so it has no record of later WAL archives, backups, stores, \
+             moves, exports or keys; an unrecorded archive holds the tenant's rows and does not expire; \
              `reeve backup restore-server STORE --root-key FILE` lists the archives that a store really has",
         ));
     }
@@ -227,7 +227,7 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
     };
     let is_held = policy::is_held(state, id);
     let next = if one.masked {
-        "whether masked data still identifies people depends on its rules"
+        "whether masked data still identifies people depends on the masking rules"
     } else if is_held {
         "it is under a legal hold"
     } else if one.is_earlier_id {
@@ -305,7 +305,8 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
         let archives = wal_archive::of(state, group).iter();
         let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
         if holding.is_empty() && !state.is_external(group) {
-            let why = "the registry lists no archive of the group that reaches back to the tenant";
+            let why =
+                "the registry lists no archive of the group that is old enough to hold the tenant's rows";
             let fate = match state.was_restored() {
                 true => Fate::NotChecked,
                 false => Fate::Gone(None),
@@ -375,8 +376,9 @@ fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     } else {
         // The registry cannot check whether the recovery key file still holds older keys. It knows only the public
         // half of the newest key in that file.
-        let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
-                   older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
+        let why = "the key ring and the provider no longer decrypt them; the recovery key file still can if it holds \
+                   older keys; `reeve key check FILE` shows those keys, and `--drop-old-keys` omits them from a \
+                   new file";
         (Fate::NotChecked, why.to_owned())
     };
     [

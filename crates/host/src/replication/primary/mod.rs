@@ -165,7 +165,7 @@ impl Member {
             } else if !is_replaceable {
                 needed_since = Instant::now();
             } else if needed_since.max(*last_beat.borrow()).elapsed() > HEARTBEAT_TIMEOUT {
-                return "it commits nothing, so it is frozen or hung, or its disk has stalled";
+                return "it has stopped committing: PostgreSQL is frozen or hung, or its disk has stalled";
             }
             sleep(WATCH_PERIOD).await;
         }

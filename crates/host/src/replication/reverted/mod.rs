@@ -104,7 +104,7 @@ impl Member {
             ),
         ];
         for (source, error) in errors.into_iter().filter_map(|(source, error)| Some((source, error?))) {
-            warn!(error, "the server opens, but its WAL position is not checked against {source} yet");
+            warn!(error, "admitting tenants, although the WAL position is not checked against {source} yet");
         }
         // Do not use `set_mode`, which would replace the saved logins with those in the catalog.
         self.host.hba().switch_mode(Mode::Primary)?;
@@ -207,7 +207,8 @@ impl Member {
             Err(status) if is_unsupported(&status) => {
                 if finding.is_some() {
                     warn!(
-                        "the server opens although it went back in time, because the registry is too old to resume it"
+                        "the server went back in time, but admits tenants anyway, because the registry's release is \
+                         too old to resume a closed server"
                     );
                     self.forget_positions();
                     self.open_again().await;

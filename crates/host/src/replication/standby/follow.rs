@@ -65,7 +65,7 @@ impl Member {
         } else if saved.data == Data::Incomplete {
             "its last clone or rewind did not finish"
         } else if is_requested {
-            "an operator asked for it"
+            "an operator requested a new clone"
         } else if is_on_timeline {
             let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
             match stranded.await {
@@ -130,7 +130,7 @@ impl Member {
         let saved = self.store.get();
         let mut abandoned = saved.topology.abandoned_epochs.iter();
         if abandoned.any(|epoch| *epoch >= saved.wal_epoch) {
-            return Ok(Joined::NeedsClone("it may have WAL of a promotion that was abandoned"));
+            return Ok(Joined::NeedsClone("it may have WAL from an abandoned promotion"));
         }
         if own != theirs && own.timeline() >= theirs.timeline() {
             return Ok(Joined::NeedsClone("its timeline number conflicts with the primary's history"));

@@ -248,7 +248,9 @@ impl<'a> Supervisor<'a> {
         if probe.is_paused && self.runs_below_limits().await? {
             // Replay pauses when the primary raises a limit, such as `max_connections`. The standby's next start uses
             // the higher value.
-            tracing::info!("restarting PostgreSQL, because its primary has higher limits");
+            tracing::info!(
+                "restarting PostgreSQL, because the primary raised a limit such as max_connections"
+            );
             host.postmaster().shut_down().await?;
             return Ok(None);
         }
@@ -337,7 +339,7 @@ impl<'a> Supervisor<'a> {
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
-                    "{} is set to {}, but a standby needs its primary's value, so it uses {}. Set it to {2} or more",
+                    "{} is set to {}, but this standby uses {} to match its primary. Set it to {2} or more",
                     limit.name, limit.configured, limit.needed
                 );
                 Err(Error::retry("SETTINGS", why))

@@ -196,7 +196,7 @@ impl Member {
         }
         let copy = self.agent_dir.join(REJECTED_AUTO_CONF);
         write_durably(&copy, &settings)?;
-        warn!(copy = %copy.display(), "PostgreSQL does not start with its {AUTO_CONF}, so the file is emptied");
+        warn!(copy = %copy.display(), "{AUTO_CONF} prevents PostgreSQL from starting; emptying the file");
         Ok(Vec::new())
     }
 

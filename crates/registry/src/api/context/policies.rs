@@ -44,7 +44,7 @@ impl HandlerContext {
             .map(|fields| fields.or_because(&call.reason))
         else {
             let what = format!(
-                "{} without approval, and this call cannot be approved",
+                "{} without approval, and this call does not support approvals",
                 policy::policy_action(call.rpc)
             );
             return Err(Denied::by_policy(&need.policy, &what).into());

@@ -245,7 +245,7 @@ fn review(
     let (scope, fleet) = (engine.scope(author), Resource::default());
     if let Verdict::Forbidden(policy) = scope.decide(rules::POLICY_REMOVE, &fleet) {
         let why = format!(
-            "would lock you out, because policy {policy} forbids you policy.remove; \
+            "would lock you out, because policy {policy} forbids you to use policy.remove; \
              add `resource is Tenant` to the rule, or an exception for admins"
         );
         return Err(BadField::new("text", why));

@@ -114,7 +114,7 @@ pub(crate) async fn list(
     if wire.log != REGISTRY && !call.is_forwarded {
         if let Err(why) = audit::store::choose(state, &ctx.node.audit_log.settings.store) {
             not_searched.push(format!(
-                "PostgreSQL's records that are still waiting on members, except the newest: {why}"
+                "PostgreSQL's records that are still queued on the database hosts, except the newest: {why}"
             ));
         }
         let deadline = (Instant::now() + STORE_TIME).min(call.deadline - MARGIN);

@@ -63,7 +63,7 @@ impl EncryptionService for EncryptionHandler {
         let key = self.ctx.key(&call, &wire)?;
         let subject = match (parse::name_or_none("region", &wire.region)?, wire.tenant.as_str()) {
             (Some(region), "") => Subject::Region(region),
-            (None, "") => return Err(BadField::new("tenant", "is required without a region").into()),
+            (None, "") => return Err(BadField::new("tenant", "is required unless a region is given").into()),
             (Some(_), _) => return Err(BadField::new("region", "cannot be combined with a tenant").into()),
             (None, text) => {
                 lookup::check_short_text("tenant", text)?;

@@ -73,8 +73,10 @@ impl ErasureService for ErasureHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let Some(tenant) = erase::last_erased(&state, &wire.tenant).filter(|id| grant.sees_id(id)) else {
-            let why =
-                format!("no tenant {} was erased; `reeve tenant erase` erases a deleted one", wire.tenant);
+            let why = format!(
+                "no erasure of tenant {} was found; `reeve tenant erase` erases a deleted tenant",
+                wire.tenant
+            );
             return Err(error::status(Reason::TenantNotFound, why, &[]));
         };
         let family = self.family(&call, &state, tenant).await?;

@@ -265,7 +265,7 @@ fn offline_limit(wire: &v1::SetOfflineLimitRequest) -> Result<offline::Set, BadF
     let services = names.collect::<Result<std::collections::BTreeSet<Name>, BadField>>()?;
     let site = match &wire.limit {
         None if services.is_empty() => None,
-        None => return Err(BadField::new("limit", "is required with services")),
+        None => return Err(BadField::new("limit", "is required when services are given")),
         Some(limit) => {
             let limit = convert::time::length(limit)
                 .ok_or_else(|| BadField::new("limit", "is not a valid duration"))?;

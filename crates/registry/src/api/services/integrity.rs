@@ -144,7 +144,9 @@ fn select<'a>(
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let find = |name| state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal));
     match parse::name_or_none("group", group)? {
-        None if tenant.is_empty() => Err(BadField::new("tenant", "is required without a group").into()),
+        None if tenant.is_empty() => {
+            Err(BadField::new("tenant", "is required unless a group is given").into())
+        }
         None => {
             lookup::check_short_text("tenant", tenant)?;
             let tenant = lookup::tenant(state, &grant, "tenant", tenant)?;

@@ -94,7 +94,8 @@ pub(crate) async fn authorize(
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
-        let message = "no open step of this agent needs this secret; the step's operation may have ended";
+        let message =
+            "this agent has no unfinished step that needs this secret; the operation may have ended";
         return Err(error::status(Reason::PermissionDenied, message, &[]));
     }
     Ok(state)

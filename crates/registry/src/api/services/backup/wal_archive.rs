@@ -71,7 +71,9 @@ pub(crate) async fn get(
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
-        return Err(denied("no open step of this agent needs the archive; the operation may have ended"));
+        return Err(denied(
+            "this agent has no unfinished step that needs the archive; the operation may have ended",
+        ));
     }
     Ok(v1::GetWalRepositoryResponse { repository: Some(repository(&ctx.node.authority, &state, &wanted)?) })
 }

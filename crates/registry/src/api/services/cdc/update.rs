@@ -96,7 +96,9 @@ impl<'a> Request<'a> {
         }
         let mut added = request.added.iter();
         if let Some(both) = added.find(|name| request.removed.binary_search(name).is_ok()) {
-            return Err(BadField::new("remove_tables", format!("{both} is also being added")).into());
+            return Err(
+                BadField::new("remove_tables", format!("{both} cannot be both added and removed")).into()
+            );
         }
         if wire.clear_mask && wire.mask.is_some() {
             return Err(BadField::new("clear_mask", "cannot be given with masking rules").into());
@@ -222,8 +224,8 @@ impl<'a> Request<'a> {
         let adds_tables = !old.tables.is_empty()
             && (tables.is_empty() || tables.iter().any(|name| old.tables.binary_search(name).is_err()));
         if adds_tables && old.mask.is_some() {
-            let why = "is required to add tables to a masked stream, because rules for other tables may not have been \
-                       stored; give the rules of all its tables again";
+            let why = "is required to add tables to a masked stream, because the stored rules may not cover the new \
+                       tables; give the rules for all of the stream's tables";
             return Err(BadField::new("mask", why).into());
         }
         Ok(rules::encode(rules::decode(old.mask.as_deref())?.as_ref(), tables, cluster_version)?)

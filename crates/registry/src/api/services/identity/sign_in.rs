@@ -256,7 +256,8 @@ async fn sign_in(
     if is_rechecked && confirmed.refresh_token.is_none() {
         tracing::warn!(
             principal,
-            "the identity provider issued no refresh token, so this session cannot be checked again; see sso.scopes"
+            "the identity provider issued no refresh token, so Reeve cannot recheck this session with the provider; \
+             see sso.scopes"
         );
     }
     let aad = provider_session::aad(&session::id_of(&secret_hash));

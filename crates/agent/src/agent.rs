@@ -181,7 +181,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     let verifier = RecordVerifier::following(&credentials)
         .with_retired(&files.retired_roots_pem()?, u64::MAX)
         .unwrap_or_else(|error| {
-            warn!(%error, "retired-roots.crt is damaged; the records that need it are requested again");
+            warn!(%error, "retired-roots.crt is damaged; requesting the affected records again");
             RecordVerifier::following(&credentials)
         });
     let store = RecordStore::open(&config.data_dir, &config.name, verifier)

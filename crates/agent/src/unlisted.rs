@@ -65,7 +65,7 @@ impl UnlistedCheck {
         names.retain(|name| !allowed.databases.contains(name));
         match unlisted(api, &names).await {
             Ok(names) => self.unlisted = names,
-            Err(error) => debug!(%error, "the registry's list of replaced databases was not read"),
+            Err(error) => debug!(%error, "cannot read the registry's list of replaced databases"),
         }
         if !self.unlisted.is_empty() {
             // A step may have dropped or renamed a database after the first query. The registry would then call that
@@ -78,7 +78,7 @@ impl UnlistedCheck {
         let finding = |name| {
             let subject =
                 format!("replaced database {name}: is unlisted, and may hold rows that its tenant lacks");
-            let remedy = "a failover may have lost the undo of a restore; save its rows before you drop it";
+            let remedy = "a failover may have lost the undo of a restore; save this database's rows before you drop it";
             found(Rule::Unknown, None, subject, remedy)
         };
         Ok(self.unlisted.iter().map(finding).collect())
@@ -99,7 +99,7 @@ impl UnlistedCheck {
         let names: Vec<String> = sqlx::query_scalar(EXISTING).bind(omitted).fetch_all(server).await?;
         match unknown(api, &names).await {
             Ok(unknown) => self.unknown = unknown,
-            Err(error) => debug!(%error, "the registry was not asked about unknown databases"),
+            Err(error) => debug!(%error, "cannot ask the registry about unknown databases"),
         }
         self.unknown.retain(|name| names.contains(name));
         let finding = |name: &String| {

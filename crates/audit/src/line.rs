@@ -51,8 +51,8 @@ struct HeadFields {
 impl Line {
     /// Parses a line without its newline.
     pub fn parse(text: &str) -> Result<Line, String> {
-        let written: RawLine =
-            serde_json::from_str(text).map_err(|_| "it is neither a record nor a head".to_owned())?;
+        let written: RawLine = serde_json::from_str(text)
+            .map_err(|_| "it is neither a record nor a shard's chain head".to_owned())?;
         let line = match written {
             RawLine::Record(line) => Line::Record(Record {
                 shard: line.shard,

@@ -195,7 +195,9 @@ impl Target<'_> {
         }
         match at == head {
             true => Ok(()),
-            false => Err(other(format!("the leader's records of shard {shard} do not end at its head"))),
+            false => Err(other(format!(
+                "the leader's records of shard {shard} do not end at the shard's chain head"
+            ))),
         }
     }
 

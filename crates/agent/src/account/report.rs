@@ -32,9 +32,7 @@ pub async fn check(config: &Config) -> Result<String, Error> {
         lines.push(match try_reader(&Login { host, port, ..writer }).await {
             Ok(()) => format!("the reader endpoint {} accepts the account", address(host, port)),
             Err(error) => {
-                format!(
-                    "warning: clients get no reader endpoint until that endpoint accepts the account: {error}"
-                )
+                format!("warning: clients get no reader endpoint until the agent can log in to it: {error}")
             }
         });
     }

@@ -140,7 +140,9 @@ fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Opt
         None if !is_in_database => "the tenant's database was replaced",
         // The stream was stopped, and its original slot was dropped. This slot is a copy that remained on a standby.
         None if !has_publications => "the stream's publications were removed",
-        None if position > end.cast_unsigned() => "the server has lost changes that were sent",
+        None if position > end.cast_unsigned() => {
+            "the server has lost changes that the stream had already sent"
+        }
         None => return None,
     })
 }

@@ -103,7 +103,7 @@ async fn begin<'a>(
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, PgConnection, Reader<'a>), Error> {
     let (server, progress) = (stream.server(), &stream.progress);
-    let others = || async { format!("other streams' snapshots: a server sends {SNAPSHOTS_MAX} at a time") };
+    let others = || async { format!("other streams' snapshots (at most {SNAPSHOTS_MAX} run on a server)") };
     let permit = progress.waiting_for(others, stream.context.snapshots.acquire()).await;
     let mut session = server.control(stream.database()).await?;
     admit_dump_in(server, &mut session, stream.database()).await?;
@@ -116,7 +116,7 @@ async fn begin<'a>(
     match polling::is_used(server) {
         true => {
             let migration =
-                || async { "its tables to be published, which is not done during a migration".to_owned() };
+                || async { "its tables to be published; a running migration must finish first".to_owned() };
             progress.waiting_for(migration, install).await?;
         }
         false => install.await?,

@@ -100,7 +100,9 @@ pub(super) async fn check_proposal(
     let tables = loop {
         match describe().await {
             Ok(tables) => break tables,
-            Err(error) => warn!(stream = order.stream_id, %error, "cannot check an edit's tables yet"),
+            Err(error) => {
+                warn!(stream = order.stream_id, %error, "cannot check the tables of an edited stream yet")
+            }
         }
         sleep(POLL).await;
     };

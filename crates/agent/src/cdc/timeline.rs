@@ -19,7 +19,7 @@ use sqlx::PgConnection;
 
 /// From this PostgreSQL version on, a standby invalidates a slot if catalog rows that the slot needs are removed.
 const COPIES_CHECKED_SINCE: u32 = 16;
-const LOST_CHANGES: &str = "the server has lost changes that were sent";
+const LOST_CHANGES: &str = "the server has lost changes that the stream had already sent";
 
 /// Remembers, for each slot, the timeline and the LSN up to which this process has sent changes. Cheap to clone.
 #[derive(Clone, Default)]
@@ -143,7 +143,7 @@ impl Sent {
             Some("the stream's replication slot is ahead of the changes that were sent")
         } else if found.may_be_damaged {
             Some(
-                "the provider failed over, and PostgreSQL 15 does not check its copy of the replication slot",
+                "the provider failed over, and PostgreSQL 15 cannot detect a damaged copy of the replication slot",
             )
         } else {
             None

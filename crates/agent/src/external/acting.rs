@@ -29,7 +29,8 @@ pub(super) async fn run(external: External) {
         let epoch = wait_until_named(&external).await;
         let starts = external.starts();
         let begun = begin(&external, epoch).await;
-        let failure = begun.as_ref().err().map(|error| format!("the agent cannot act: {error}"));
+        let failure =
+            begun.as_ref().err().map(|error| format!("the agent cannot manage the server: {error}"));
         if let Some(why) = failure.as_ref().filter(|why| shared.cannot_act.lock().as_ref() != Some(why)) {
             warn!(why, "the agent keeps trying");
         }
@@ -51,7 +52,7 @@ pub(super) async fn run(external: External) {
         drop(lock);
         external.server().close_idle_sessions();
         shared.check_now.notify_one();
-        info!(why, "this agent has stopped acting");
+        info!(why, "this agent has stopped acting as the server's manager");
     }
 }
 

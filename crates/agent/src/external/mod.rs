@@ -191,7 +191,7 @@ impl External {
                 if error.code() == sessions::NO_CONNECT
                     && (was_blocked || self.admission().is_blocked(tenant)) =>
             {
-                let why = "the password is right, and PostgreSQL refuses the tenant because it is blocked";
+                let why = "the password is right, but PostgreSQL refuses the tenant because it is blocked";
                 Err(Error::retry(BLOCKED, why))
             }
             opened => opened,

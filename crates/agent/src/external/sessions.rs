@@ -110,7 +110,7 @@ async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Erro
             let end = sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM unnest($1::int4[]) AS pid");
             let ended = end.bind(&pending).execute(server).await;
             ended.map_err(|_| {
-                Error::retry("SESSIONS", "a session that is still logging in does not terminate")
+                Error::retry("SESSIONS", "cannot terminate a session that is still logging in")
             })?;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

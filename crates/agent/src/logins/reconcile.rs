@@ -172,7 +172,9 @@ impl Reconciler {
                 }
                 Readiness::Waiting => return Ok(None),
                 Readiness::CanWrite(privilege) => {
-                    format!("it could change data, because {privilege}; revoke that in a migration")
+                    format!(
+                        "the login could change data, because {privilege}; revoke that privilege in a migration"
+                    )
                 }
             },
         };

@@ -75,7 +75,7 @@ async fn repair_all(executor: &StepExecutor, host: &Host) {
             }
         }
         if due.is_empty() {
-            return info!("the tenants' passwords are those in the registry again");
+            return info!("the tenants' passwords match the registry again");
         }
         sleep(pause.note(Instant::now())).await;
     }
@@ -86,7 +86,7 @@ async fn repair(executor: &StepExecutor, host: &Host, tenant: &TenantId) -> Resu
     if has_role || host.hba().allowlist_of(tenant).is_none() {
         return set_again(executor, tenant, BrokenLogin::Lost).await.map(drop);
     }
-    warn!(%tenant, "the server lacks this tenant, because it went back to a time before the tenant arrived");
+    warn!(%tenant, "this tenant is missing: the server was reverted to a time before the tenant arrived");
     // Add the tenant to `desired_logins`, because the agent probes only the tenants listed there. The login probe
     // will fail, and so the tenant is reported as not ready.
     host.desired_logins().allow(tenant, RoleSuffix::A, "")

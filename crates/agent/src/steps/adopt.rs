@@ -29,7 +29,7 @@ const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog
 pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     let (hosting, tenant, login) = (context.hosting, &context.tenant.id, context.login()?);
     let Some(Input::AdoptDatabase(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     if let Some(pitr) = context.backups.and_then(|services| services.pitr.as_ref()) {
         pitr.note_adopted(tenant);
@@ -67,7 +67,9 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     drop(session);
     if let Some(collation) = changed {
         let next = match order.is_reclaim {
-            true => "run REINDEX and REFRESH COLLATION VERSION in `reeve-agent psql`, then reclaim it again",
+            true => {
+                "run REINDEX and REFRESH COLLATION VERSION in `reeve-agent psql`, then repeat the reclaim"
+            }
             false => "run the recovery again, which reloads this tenant and rebuilds the indexes",
         };
         let why = format!(
@@ -92,7 +94,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
     hosting.server().in_one_transaction("postgres", &[enable]).await?;
     let summary = format!(
-        "the restored database is at schema version {}; only the password in force logs in",
+        "the restored database is at schema version {}; only the current password works",
         loaded.schema_version
     );
     Ok(Outcome::Done(Proof {

@@ -50,7 +50,7 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
 
 async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
     let Some(Input::ChangeSchema(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let channel = channel(context).await?;
     let (hosting, tenant) = (context.hosting, &context.tenant.id);

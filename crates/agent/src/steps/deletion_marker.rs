@@ -29,7 +29,8 @@ pub(super) fn now(is_erased: bool) -> Deletion {
 pub(super) async fn write(context: &Context<'_>, order: &MarkDeletion) -> Vec<String> {
     let warning = |name: &str, error: Error| {
         format!(
-            "store {name} has no marker of this deletion, so an older registry backup may not notice it: {error}"
+            "store {name} has no marker of this deletion, so a registry restored from an older backup may not \
+             know that the tenant was deleted: {error}"
         )
     };
     let (first, copy) = match stores(context, &order.store).await {
@@ -78,7 +79,7 @@ pub(super) async fn check(
             Ok(marker) => markers.extend(marker),
             Err(error) => {
                 warnings
-                    .push(format!("not checked whether store {} records a deletion: {error}", access.name));
+                    .push(format!("cannot check whether store {} records a deletion: {error}", access.name));
             }
         }
     }

@@ -29,7 +29,7 @@ const CACHED_MAX: usize = 16;
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::CheckDrift(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let (channel, version) = (channel(context).await?, order.version);
     let expected = expected(context, &channel, order).await?;

@@ -13,7 +13,7 @@ const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE starts_with
 
 pub(super) async fn erase(context: &Context<'_>) -> StepResult {
     let (Some(Input::EraseTenant(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let ids: Result<Vec<TenantId>, _> = order.tenant_ids.iter().map(|id| TenantId::parse(id)).collect();
     let ids = ids.map_err(|error| Error::permanent("BAD_ORDER", error))?;

@@ -48,7 +48,7 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
 
 fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {
     let Some(Input::Maintain(job)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     Ok(Maintenance {
         server: context.hosting.server(),

@@ -186,7 +186,7 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
     if provision::exists(hosting.server(), tenant).await? {

@@ -30,7 +30,7 @@ pub(super) async fn check_and_create(context: &Context<'_>) -> StepResult {
 
 pub(super) async fn undo_create(context: &Context<'_>) -> StepResult {
     match has_kept_database(context).await? {
-        true => Ok(Outcome::AlreadyTrue(Proof::of("roles: they belong to a database that was here before"))),
+        true => Ok(Outcome::AlreadyTrue(Proof::of("roles: kept, because an existing database uses them"))),
         false => drop(context).await,
     }
 }

@@ -37,7 +37,7 @@ const STATUS_CHARS_MAX: usize = 200;
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::RunCommand(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let channel = channel(context).await?;
     let target = order.target_version as usize;

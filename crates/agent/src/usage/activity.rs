@@ -25,7 +25,7 @@ pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> Me
                 })
             }
             _ if hosting.own().is_none() && !hosting.is_ready() => {
-                Err("the server is down, or this agent is not its acting agent".to_owned())
+                Err("the server is down, or another agent manages the server".to_owned())
             }
             0 => activity(hosting.server(), &tenant, hosting.mode() == Mode::Primary)
                 .await

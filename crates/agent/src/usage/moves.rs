@@ -86,7 +86,7 @@ async fn keep_writable(server: &Server, slot: &Slot) {
         return;
     };
     match publication::stop_if_unfit(&Source::of_tenant(server, &tenant, &slot.name)).await {
-        Ok(true) => warn!(%tenant, "a table has lost its key during a move; the move cannot go on"),
+        Ok(true) => warn!(%tenant, "a table has lost its replica identity, so the move cannot continue"),
         Ok(false) => {}
         Err(error) => debug!(%tenant, %error, "cannot check the publication of a move"),
     }

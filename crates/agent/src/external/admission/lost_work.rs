@@ -141,7 +141,7 @@ impl Admission {
             let is_expected = self.swapped_in.lock().contains_key(&tenant);
             if is_expected && found.get(tenant.as_str()).is_some_and(|found| *found != oid) {
                 self.set_restore_lost(&tenant, true).await?;
-                warn!(%tenant, "the server has gone back to the database from before a restore");
+                warn!(%tenant, "the server has lost a restore, and has the tenant's earlier database again");
             }
         }
         Ok(())

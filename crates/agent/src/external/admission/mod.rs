@@ -156,12 +156,12 @@ impl Admission {
                 self.reopened.lock().insert(tenant.clone());
             }
             match admission::set(&self.server, &tenant, wanted).await {
-                Ok(_) => info!(%tenant, is_open = wanted, "changed a tenant's admission"),
+                Ok(_) => info!(%tenant, is_open = wanted, "opened or closed a tenant's database"),
                 // Continue, so that one damaged tenant does not keep the others closed. The health check reports the
                 // damaged tenant.
                 Err(error) if error.is_permanent() => {
                     if !self.failing.lock().contains(&tenant) {
-                        warn!(%tenant, %error, "a tenant's admission was not changed; the agent keeps trying");
+                        warn!(%tenant, %error, "cannot open or close a tenant's database; the agent keeps trying");
                     }
                     failing.insert(tenant);
                 }

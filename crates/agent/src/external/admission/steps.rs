@@ -70,7 +70,7 @@ impl Admission {
         let is_marked = marks::of(&self.server, tenant).await? == Some(Mark::Frozen);
         let was_opened = self.reopened.lock().contains(tenant);
         if !is_marked || was_opened || admission::set(&self.server, tenant, false).await? {
-            let why = "the tenant's logins could connect while the database was copied";
+            let why = "the tenant's logins were able to connect while the database was being copied";
             return Err(Error::permanent("WRITTEN_DURING_MOVE", why));
         }
         Ok(Outcome::Done(Proof::of("the tenant is still closed")))

@@ -260,7 +260,7 @@ async fn open_source(
             Ok((parts.err_into().boxed(), Some((manifest, repository))))
         }
         Some(Source::Upload(upload)) => Ok((transfer::receive(services, context, upload).await?, None)),
-        Some(Source::Masked(_)) | None => Err(bad_order("it names no source")),
+        Some(Source::Masked(_)) | None => Err(bad_order("the step's input names no source")),
     }
 }
 

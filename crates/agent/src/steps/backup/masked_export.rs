@@ -186,7 +186,7 @@ async fn send_draft(
     let mut client = connect(services, context, order).await?;
     client.send(text.as_bytes()).await?;
     client.finish().await?;
-    Ok(Proof::of(format!("{what}, and read no row")))
+    Ok(Proof::of(format!("{what}; no rows were read")))
 }
 
 async fn connect<'a>(
@@ -194,7 +194,7 @@ async fn connect<'a>(
     context: &'a Context<'_>,
     order: &MaskedExport,
 ) -> Result<Sender<'a>, Error> {
-    let order = order.transfer.as_ref().ok_or_else(|| bad_order("it names no client"))?;
+    let order = order.transfer.as_ref().ok_or_else(|| bad_order("the step's input names no client"))?;
     Ok(Sender::new(transfer::accept(services, context, order).await?, context.progress))
 }
 

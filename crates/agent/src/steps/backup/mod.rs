@@ -77,7 +77,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::ListArchive(point)) => services.pitr()?.list_archive(point, context.progress).await,
         Some(Input::RestoreServer(order)) => services.pitr()?.restore_server(order, context.progress).await,
         Some(Input::ReplaceServer(order)) => services.pitr()?.replace_server(order, context.progress).await,
-        _ => Err(bad_order("it lacks the step's input")),
+        _ => Err(bad_order("the step was sent without its input")),
     }
 }
 
@@ -151,7 +151,7 @@ async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
 /// uses a random key.
 async fn masker(services: &Services, masking: Option<&v1::Masking>) -> Result<Masker, Error> {
     let Some(v1::Masking { rules: Some(rules), key_of }) = masking else {
-        return Err(bad_order("it has no masking rules"));
+        return Err(bad_order("the step's input has no masking rules"));
     };
     if key_of.is_empty() {
         return Masker::new(rules, &rand::random::<[u8; 32]>());

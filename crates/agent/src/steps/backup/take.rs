@@ -48,7 +48,7 @@ struct Attempt<'a> {
 }
 
 pub(super) async fn take(services: &Services, context: &Context<'_>, order: &TakeBackup) -> StepResult {
-    let backup = order.backup.as_ref().ok_or_else(|| bad_order("it names no backup"))?;
+    let backup = order.backup.as_ref().ok_or_else(|| bad_order("the step's input names no backup"))?;
     if order.is_final {
         unlisted::refuse_any(context.hosting.server(), &services.api, &context.tenant.id).await?;
     }
@@ -96,7 +96,12 @@ fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
 /// Checks that the move's replication slot has every change since the backup. An earlier attempt of this step may have
 /// committed the backup. If the slot was recreated since then, it lacks some changes.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
-    let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
+    let without = || {
+        Error::permanent(
+            slot::GAP,
+            "the backup was taken without the move's replication slot; start the move again",
+        )
+    };
     let lsn = manifest.slot_lsn.ok_or_else(without)?;
     slot::check(source, &mut source.admin().await?, lsn).await
 }
@@ -184,7 +189,7 @@ impl Attempt<'_> {
         }
         let mut warnings = self.warnings.clone();
         for table in shortened::in_snapshot(&mut snapshot).await? {
-            let why = format!("table {table} has lost pages, and their rows");
+            let why = format!("table {table} has lost pages, so rows are missing");
             // For a point-in-time restore, only warn. A scratch server cannot be repaired, and the user may need only
             // the other tables.
             if !self.is_point_in_time {

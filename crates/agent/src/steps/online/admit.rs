@@ -12,7 +12,7 @@ use crate::steps::Context;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::AdmitChanges(order)) = context.input else {
-        return Err(bad_order("the order lacks the step's input"));
+        return Err(bad_order("the step was sent without its input"));
     };
     let side = SideDatabase::new(context.hosting.server(), &context.tenant.id, &order.database)?;
     login::create(&side, &order.verifier, order.start_lsn, Route::Network).await?;

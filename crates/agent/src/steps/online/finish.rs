@@ -15,7 +15,7 @@ use crate::steps::backup::swap;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::FinishCopy(order)) = context.input else {
-        return Err(bad_order("the order lacks the step's input"));
+        return Err(bad_order("the step was sent without its input"));
     };
     let hosting = context.hosting;
     let side = SideDatabase::new(hosting.server(), &context.tenant.id, &order.database)?;

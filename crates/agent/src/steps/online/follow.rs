@@ -47,7 +47,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::FollowChanges(order)), Some(services), Some((key, epoch))) =
         (context.input, context.backups, context.attempt)
     else {
-        return Err(bad_order("the order lacks the step's input"));
+        return Err(bad_order("the step was sent without its input"));
     };
     let registry = Registry {
         api: &services.api,
@@ -72,7 +72,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
 /// Undoes the step. The executor has already stopped the forward attempt.
 pub(in crate::steps) async fn undo(context: &Context<'_>) -> StepResult {
     context.hosting.reopen_after_move(&context.tenant.id).await?;
-    Ok(Outcome::Done(Proof::of("the source is not closed for the move")))
+    Ok(Outcome::Done(Proof::of("the move no longer blocks the source database")))
 }
 
 /// Applies the tenant's changes to the target. Starts over whenever the target's address or certificate authority
@@ -122,7 +122,7 @@ async fn reach(
     let until = Instant::now() + REACH_WITHIN;
     loop {
         let target = registry.latest()?.and_then(|answer| answer.target).unwrap_or_default();
-        let mut error = Error::retry("CONNECTION", "the registry names no primary of the target");
+        let mut error = Error::retry("CONNECTION", "the registry lists no primary for the target group");
         for endpoint in &target.endpoints {
             let options = options(&target, endpoint, tls)?.password(password);
             match login::connect(&options).await {

@@ -22,7 +22,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::PlanMove(order)) => order.target.as_ref().map(|target| (order, target)),
         _ => None,
     };
-    let (order, target) = input.ok_or_else(|| bad_order("the order lacks the step's input"))?;
+    let (order, target) = input.ok_or_else(|| bad_order("the step was sent without its input"))?;
     if let Some(external) = context.hosting.external() {
         external.admission().check_movable(&context.tenant.id).await?;
     }
@@ -30,7 +30,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
     loadable::check(&source, order).await?;
     if order.offline {
-        return Ok(done(MovePlan::default(), "nothing was found that the target would refuse".to_owned()));
+        return Ok(done(MovePlan::default(), "found nothing that the target would refuse".to_owned()));
     }
     let (plan, reached) = tokio::join!(plan::inspect(&source), reach(target));
     let mut plan = plan?;

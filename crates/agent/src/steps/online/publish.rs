@@ -56,7 +56,7 @@ pub(crate) async fn unpublish(context: &Context<'_>) -> StepResult {
 
 fn source(context: &Context<'_>) -> Result<Source, Error> {
     let Some(Input::PublishChanges(order) | Input::UnpublishChanges(order)) = context.input else {
-        return Err(bad_order("the order lacks the step's input"));
+        return Err(bad_order("the step was sent without its input"));
     };
     Ok(Source::of_tenant(context.hosting.server(), &context.tenant.id, &order.name))
 }

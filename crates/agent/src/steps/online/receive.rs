@@ -32,9 +32,9 @@ const LINE_CHARS_MAX: usize = 300;
 
 pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::ReceiveChanges(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(bad_order("the order lacks the step's input"));
+        return Err(bad_order("the step was sent without its input"));
     };
-    let client = order.transfer.as_ref().ok_or_else(|| bad_order("the order names no client"))?;
+    let client = order.transfer.as_ref().ok_or_else(|| bad_order("the step's input names no client"))?;
     let connection = transfer::accept(services, context, client).await?;
     let _ = connection.get_ref().0.set_nodelay(true);
     let received = receive(context, &order.database, Tunnel::new(connection)).await;

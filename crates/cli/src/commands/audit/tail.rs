@@ -59,7 +59,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
             last.sequence + 1
         }
         None => {
-            let why = "no tenant with this id has a record";
+            let why = "the audit log has no record of a tenant with this id";
             let failure = Failure::new(Exit::NotFound, format!("there is no shard {shard}"), why);
             return Err(failure.fix("`reeve tenant ls` shows the tenants; name one by its id or slug"));
         }

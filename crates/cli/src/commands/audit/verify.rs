@@ -125,7 +125,7 @@ impl ExportVerifier<'_> {
     fn compare(&mut self, shard: String, head: Head) -> Result<(), VerifyError> {
         self.read.extend(self.current.take());
         let Some((expected, verifier)) = self.read.pop_front() else {
-            return Err(self.odd(format!("shard {shard} has a head and no records")));
+            return Err(self.odd(format!("shard {shard} has a chain head but no records")));
         };
         if expected != shard {
             return Err(self

@@ -77,7 +77,7 @@ pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure>
     };
     let found = choose(&backups, &wanted.unwrap_or_default(), &args.backup.trim().to_ascii_lowercase())?;
     let taken = to_the_second(&Listed::from(found).data_time);
-    session.say(&format!("backup {} holds what was committed by {taken}", found.id));
+    session.say(&format!("backup {} holds the data committed up to {taken}", found.id));
     if out == Path::new("-") {
         if io::stdout().is_terminal() {
             let failure = Failure::usage("a dump is binary, and standard output is a terminal", "");

@@ -151,7 +151,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
 async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     let (backup, tenant) = (args.which.backup(), args.which.tenant);
     let would = match args.time {
-        Some(_) => format!("a restore by time of {tenant} would be drilled"),
+        Some(_) => format!("a point-in-time restore of {tenant} would be tested"),
         None => format!("backup {backup} of {tenant} would be verified"),
     };
     let time = args.time.as_ref().and_then(TimeArg::fixed).map(|time| time.to_wire());

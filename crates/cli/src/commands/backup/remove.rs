@@ -40,8 +40,8 @@ pub(super) async fn run(args: Remove, session: &Session) -> Result<(), Failure> 
     let id = args.id.trim().to_ascii_lowercase();
     // Refuse `latest`, because it would name a different backup each time the command is repeated.
     if id == LATEST {
-        let fix = format!("give its id, from `reeve backup ls {}`", args.tenant);
-        return Err(Failure::usage(NOT_REMOVED, "a backup cannot be removed as `latest`").fix(fix));
+        let fix = format!("give the backup's id, from `reeve backup ls {}`", args.tenant);
+        return Err(Failure::usage(NOT_REMOVED, "this command does not accept `latest`").fix(fix));
     }
     let listed = list(session, &args.tenant).await?;
     let summary = listed.summary.clone().unwrap_or_default();

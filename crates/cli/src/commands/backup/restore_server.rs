@@ -100,8 +100,8 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
         let why = "replay ended before the archive's newest WAL segment, because a segment or a timeline history \
                    file is missing or damaged";
         return Err(Failure::new(Exit::Found, "the restored server lacks the archive's later commits", why).fix(
-            "put the file back or give the store's copy, and restore into a new folder; or use this folder without \
-             those commits",
+            "put an intact file back or give the URL of the store's copy, then restore into a new folder; or use \
+             this folder without those commits",
         ));
     }
     Ok(())

@@ -129,7 +129,9 @@ impl Store {
         let name = &self.name;
         match &self.registry_backups {
             Some(backups) => Some(format!("{name} gets the registry's backups; {}", backups.summary())),
-            None => self.no_registry_backups.then(|| format!("{name} may not hold the registry's backups")),
+            None => self
+                .no_registry_backups
+                .then(|| format!("{name} is not allowed to hold the registry's backups")),
         }
     }
 

@@ -46,7 +46,7 @@ async fn removes_a_backup(app: &Hospitals<'_>) -> Result<()> {
         anyhow::bail!("{backups:?}");
     };
     let folder = app.objects(removed)?.pop().context("no manifest")?;
-    app.expect("backup rm hue latest --confirm hue", 2, &["give its id"])?;
+    app.expect("backup rm hue latest --confirm hue", 2, &["give the backup's id"])?;
     app.expect(&format!("backup rm hue {}", removed.id), 2, &["--confirm hue"])?;
     let remove = |id: &str| format!("backup rm hue {id} --confirm hue");
     app.expect(&remove(&removed.id), 0, &[])?;

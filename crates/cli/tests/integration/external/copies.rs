@@ -152,7 +152,7 @@ async fn moves(superuser: bool) -> Result<()> {
     let (ran, interfered) = tokio::join!(moving.output(), interfering);
     let ran = interfered.and(ran.context("tenant move"))?;
     let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
-    ensure!(!ran.status.success() && output.contains("could connect"), "{output}");
+    ensure!(!ran.status.success() && output.contains("able to connect"), "{output}");
     write(&app, "hue", "Binh").await?;
 
     app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;

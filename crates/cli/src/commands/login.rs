@@ -66,8 +66,9 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     let finished = wait(&api, &started, &own, session).await?;
 
     let roots = bundle::updated(&target.root_pem, &finished.certificate_chain_pem);
-    Credentials::from_pem(&finished.certificate_chain_pem, &own.key_pem, &roots)
-        .map_err(|error| Failure::error("the registry's certificate is refused", error.to_string()))?;
+    Credentials::from_pem(&finished.certificate_chain_pem, &own.key_pem, &roots).map_err(|error| {
+        Failure::error("the certificate that the registry issued cannot be used", error.to_string())
+    })?;
     let [cert, key, ca] = files_of(&target.dir);
     // Write the certificate first, so that an interrupted login can be repeated. A login overwrites existing files
     // only if the folder holds a certificate from an earlier login.

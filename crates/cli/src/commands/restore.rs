@@ -193,7 +193,7 @@ fn source_at(
     if time.fixed().is_none() && window.accepts_latest_time && !is_empty {
         let because = match window.closed_reason.as_str() {
             "" => String::new(),
-            why => format!(", which is not the present, because {why}"),
+            why => format!("; that time is in the past because {why}"),
         };
         session.say(&format!("--time latest means the last time that can be restored{because}"));
         return Ok((Source::LatestTime(true), "the latest time in its WAL archive".to_owned()));
@@ -274,7 +274,7 @@ async fn discard(args: Target, session: &Session) -> Result<(), Failure> {
     let confirmation = Confirmation {
         expected: &slug,
         stays: "nothing was discarded".to_owned(),
-        warning: format!("this destroys {databases}, so its restores can no longer be undone"),
+        warning: format!("this destroys {databases}, so the tenant's restores can no longer be undone"),
     };
     let request = v1::DiscardReplacedRequest {
         confirm: confirmed(args.confirm, &confirmation, args.trial)?,

@@ -342,7 +342,7 @@ impl Machine {
         let dir = self.dir.as_deref()?;
         let [node, agent] = [&self.node, &self.agent].map(|layout| Detached::new(layout, dir));
         Some(format!(
-            "The node and the agent do not start again after a reboot. Stop them with:\n  {}\n  {}\n\
+            "The node and the agent will not start automatically after a reboot. Stop them with:\n  {}\n  {}\n\
              Start them with:\n  {}\n  {}",
             agent.stop_command(),
             node.stop_command(),

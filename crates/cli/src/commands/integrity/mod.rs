@@ -82,7 +82,8 @@ async fn check(CheckArgs { target, no_wait }: CheckArgs, session: &Session) -> R
                 "the checks have not finished",
                 "they continue in the background",
             );
-            return Err(failure.fix(format!("`reeve integrity status {}` shows them", target.as_argument())));
+            return Err(failure
+                .fix(format!("`reeve integrity status {}` shows their progress", target.as_argument())));
         }
         sleep(POLL).await;
         databases = results(session, &target).await?;

@@ -50,7 +50,9 @@ impl From<v1::ListKeysResponse> for Keys {
             keep_in_safe: match (wire.first_file, wire.recovery_key_id.as_str()) {
                 (true, "") => "root.key".to_owned(),
                 (true, id) => format!("root.key, or the recovery key {id}"),
-                (false, id) => format!("the recovery key {id}; the first root.key opens only older backups"),
+                (false, id) => {
+                    format!("the recovery key {id}; the original root.key decrypts only older backups")
+                }
             },
             provider: wire.provider,
             recovery_key: Some(wire.recovery_key_id).filter(|id| !id.is_empty()),

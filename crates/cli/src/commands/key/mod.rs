@@ -220,8 +220,8 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
         if began.elapsed() > session.wait_timeout() {
             let failure = Failure::new(
                 Exit::TimedOut,
-                "the change of keys is not complete",
-                format!("it waits for {said}"),
+                "the key change is not complete",
+                format!("it is waiting for {said}"),
             );
             return Err(failure.fix("the change continues; `reeve key ls` shows its progress"));
         }

@@ -96,7 +96,7 @@ async fn fetch(session: &Session) -> Result<v1::ExportKeyRingResponse, Failure> 
 /// Fetches the cluster's active key ring, and decrypts it on this machine with `file`.
 pub(super) async fn open_current(session: &Session, file: KeyFile) -> Result<KeyRing, Failure> {
     let current = fetch(session).await?;
-    let wrong = |why: String| Failure::new(Exit::Found, "this file does not open the cluster's keys", why);
+    let wrong = |why: String| Failure::new(Exit::Found, "this file cannot decrypt the cluster's keys", why);
     let keys = KeyRing::load(file, None, None).map_err(locked)?;
     if !current.ring_json.is_empty() {
         let ring = serde_json::from_str::<Ring>(&current.ring_json);
@@ -154,7 +154,7 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
         ));
         if args.drop_old_keys {
             session.say(
-                "the new key opens no earlier registry backup: take a new backup before destroying the \
+                "the new key cannot decrypt earlier registry backups: take a new backup before destroying the \
                  old key",
             );
         }
@@ -187,7 +187,7 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     // check above because it also holds a copy of root.key. That copy stops working when the key provider changes.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
-        let what = "this file opens the keys, but is not the cluster's recovery key";
+        let what = "this file decrypts the cluster's keys, but is not the cluster's recovery key";
         return Err(Failure::new(Exit::Found, what, why).fix(fix));
     }
     if !recovery_ids.is_empty() && !recovery_ids.contains(&wanted) {
@@ -196,7 +196,7 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     }
     if !older_ids.is_empty() {
         session.say(&format!(
-            "it also holds {}, so it opens backups and saved copies that are older than the file",
+            "it also holds {}, so it can decrypt backups and saved copies that are older than this file",
             older_ids.join(", ")
         ));
     }

@@ -65,7 +65,7 @@ pub(super) fn verdict(run: &v1::Maintenance) -> Result<(), Failure> {
             "their databases are damaged, or were not checked",
         )
         .fix(format!(
-            "for damage, follow the runbook DataDamaged; `reeve maintain retry {id}` checks them again"
+            "for damage, follow the runbook DataDamaged; `reeve maintain retry {id}` repeats the failed checks"
         )),
         _ => Failure::new(Exit::NeedsPerson, failed, "")
             .fix(format!("remove the cause, then run `reeve maintain retry {id}`")),

@@ -98,8 +98,9 @@ pub fn warn_of_unchecked<'a>(
     }
     if !unchecked.is_empty() {
         session.complain(
-            "warning: a whole table, index or materialized view may fail to load if one masked value breaks a \
-             constraint or an expression, or fits no partition; try `pg_restore --exit-on-error` on a masked export",
+            "warning: a whole table, index or materialized view may fail to load if one masked value violates a \
+             constraint, makes an expression fail, or fits no partition; to check, load a masked export with \
+             `pg_restore --exit-on-error`",
         );
     }
     for what in &unchecked {

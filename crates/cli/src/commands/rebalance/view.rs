@@ -150,8 +150,8 @@ impl Plan {
                 self.tolerance_percent,
                 bytes(self.min_size_gap_bytes)
             ),
-            1 => format!("1 tenant with {size} would move"),
-            count => format!("{count} tenants with {size} would move"),
+            1 => format!("1 tenant ({size}) would move"),
+            count => format!("{count} tenants ({size} in total) would move"),
         }
     }
 

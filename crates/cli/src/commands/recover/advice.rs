@@ -86,13 +86,13 @@ impl Facts<'_> {
             ),
             (_, _, Expected::Unfinished(Status::Provisioning)) => (
                 Outcome::failed(
-                    "it was being created in the registry's backup, and its database may be incomplete"
+                    "it was being created when the registry was backed up, so its database may be incomplete"
                         .to_owned(),
                 ),
                 format!("reeve tenant reclaim {} {slug}", tenant.id),
             ),
             (_, _, Expected::Unfinished(status)) => {
-                (Outcome::failed(format!("it was {} in the registry's backup", status.as_str())), give_up)
+                (Outcome::failed(format!("it was {} when the registry was backed up", status.as_str())), give_up)
             }
             (known, _, Expected::Nothing) => {
                 let none = || Outcome::failed("it is in no WAL archive and has no backup".to_owned());
@@ -106,7 +106,7 @@ impl Facts<'_> {
             (_, _, Expected::Archive(end)) => (Outcome::expected("archive", end.rfc3339()), String::new()),
             (_, _, Expected::ArchiveWithGap(after)) => (
                 Outcome::failed(format!("its WAL archive in this store lacks the segment before {after}")),
-                "put the missing file back\nor recover anyway; the report then gives the command that stops at the gap"
+                "put the missing file back\nor recover anyway; the report then shows how to recover up to the gap"
                     .to_owned(),
             ),
             (_, _, Expected::Deleted { is_erased }) => {
@@ -150,14 +150,14 @@ impl Facts<'_> {
             (Some(gap), _) => {
                 let command = |time: &str| self.group_recover(group, &format!("--time {time}"));
                 let stop_early = match advised_time(&gap.error) {
-                    Some(time) => format!("give up the group's later commits: {}", command(time)),
+                    Some(time) => format!("give up the group's commits after the WAL gap: {}", command(time)),
                     None => format!(
-                        "give up the group's later commits, if `reeve op get {}` names a time: {}",
+                        "give up the group's commits after the WAL gap, if `reeve op get {}` gives a TIME: {}",
                         gap.operation,
                         command("TIME")
                     ),
                 };
-                vec!["put an intact file back, and repeat `reeve recover`".to_owned(), stop_early]
+                vec!["put an intact WAL file back, and repeat `reeve recover`".to_owned(), stop_early]
             }
             (None, RESTORE_DIFFERS) => vec![
                 format!("accept definitions that differ: {}", alone("--accept-differences")),
@@ -176,10 +176,10 @@ impl Facts<'_> {
         let forecast = self.forecast;
         let mut notes = vec![Note::new(
             format!(
-                "the registry has lost its changes after {}, such as enrollments, revocations, new domains and holds",
+                "changes to the registry after {} are lost, such as enrollments, revocations, new domains and holds",
                 to_the_second(&forecast.saved.rfc3339())
             ),
-            format!("repeat them; see \"After the recovery\" in {GUIDE}"),
+            format!("repeat those changes; see \"After the recovery\" in {GUIDE}"),
         )];
         notes.extend(forecast.notes.iter().cloned());
         for group in &forecast.groups {
@@ -213,10 +213,10 @@ impl Facts<'_> {
         if !forecast.nodes.contains(&address) {
             notes.push(Note::new(
                 format!(
-                    "services and people keep their identities, but know the address {}",
+                    "services and people keep their identities, but still use the old address {}",
                     forecast.nodes.join(", ")
                 ),
-                format!("give them the address {address}"),
+                format!("give them the new address {address}"),
             ));
         }
         let has_new_group = forecast.groups.iter().any(|group| self.obstacle(group).is_none());
@@ -255,7 +255,7 @@ fn left_alone(group: &GroupForecast, obstacle: &Obstacle) -> Note {
     match obstacle {
         Obstacle::External => Note::new(
             format!(
-                "{name} is an external group, so its databases stay on that server, which was not checked"
+                "{name} is an external group, so its databases stay on its external server, which was not checked"
             ),
             format!(
                 "if its agent {primary} is lost: reeve host invite agent HOST --region {region} --group {name} \

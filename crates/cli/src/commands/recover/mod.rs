@@ -155,8 +155,9 @@ async fn start_registry(
     let admin = machine::session_as(&context, session);
     session.say("starting the registry");
     if machine.start_node(&admin).await?.cluster_id != progress.cluster_id {
-        let why =
-            format!("the context {cluster} reaches another cluster than the one that was restored here");
+        let why = format!(
+            "the context {cluster} points to a different cluster from the one that was restored here"
+        );
         let failure = Failure::new(Exit::Conflict, "the recovery cannot continue", why);
         return Err(failure.fix("check `reeve context ls`, or recover on another machine"));
     }

@@ -303,7 +303,7 @@ mod tests {
             "answers at vn-2.example:5432",
             "reeve group recover eu-1",
             "reeve tenant delete tu-du --no-backup",
-            "has lost its changes after 1970-01-01T00:00:01Z",
+            "registry after 1970-01-01T00:00:01Z are lost",
             "reeve principal revoke agent/vn-1 --confirm agent/vn-1",
         ] {
             assert!(text.contains(expected), "{expected}: {text}");

@@ -285,7 +285,7 @@ struct Options {
 
 fn held_at(version: Option<u32>) -> String {
     version
-        .map(|version| format!("get version {version} until a rollout of a later one has finished"))
+        .map(|version| format!("get version {version} until a later version has been rolled out"))
         .unwrap_or_default()
 }
 
@@ -345,7 +345,7 @@ impl Show for Channel {
             map.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
         };
         let new_tenants = match self.new_tenant_limit {
-            None if options.hold_until_rollout => "get a version after its rollout".to_owned(),
+            None if options.hold_until_rollout => "get a pushed version only after its rollout".to_owned(),
             limit => held_at(limit),
         };
         pairs([

@@ -96,7 +96,7 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     let _lock = machine.lock()?;
     session.say(match is_new {
         true => "every check passed; creating the cluster",
-        false => "this machine has the cluster already; whatever is set up keeps its settings",
+        false => "the cluster already exists on this machine; the parts that are set up keep their settings",
     });
     let admin = machine::session_as(&cluster.install()?, session);
     machine.start_node(&admin).await?;

@@ -43,7 +43,11 @@ impl NewCluster<'_> {
         }
         let (account, folder) = (&machine.account, machine.account.folder(self.name));
         if account.context(self.name)?.is_some() || folder.exists() {
-            let why = format!("{} or {} has its identity", account.context_file.display(), folder.display());
+            let why = format!(
+                "{} has a context with that name, or {} exists",
+                account.context_file.display(),
+                folder.display()
+            );
             let failure =
                 Failure::new(Exit::Conflict, format!("you have a cluster named {} already", self.name), why);
             return Err(failure.fix("choose another name with --name"));

@@ -60,9 +60,9 @@ impl Show for Summary {
         ]);
         if let Some(key) = &self.root_key {
             page = page.and(format!(
-                "Keep this root key away from this machine and from the store. No backup can be read without it.\n\
+                "Save this root key outside this machine and the backup store. No backup can be read without it.\n\
                  \n  {key}\n\n\
-                 The key is also in {}. A file with that one line works with `reeve recover --key-file`.",
+                 The key is also in {}. `reeve recover --key-file` accepts a file that holds just the key.",
                 self.root_key_file.display()
             ));
         }

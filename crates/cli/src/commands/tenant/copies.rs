@@ -176,7 +176,9 @@ pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
     let confirmation = Confirmation {
         expected: &slug,
         stays: format!("{slug} did not go live"),
-        warning: format!("jobs will run in {slug}, and may contact the people in its data"),
+        warning: format!(
+            "your application's jobs will run in {slug}, and may contact the people in its data"
+        ),
     };
     check_cluster_version(session, RELEASE_0_3, &confirmation.stays).await?;
     let request = v1::SetCopyExpiryRequest {

@@ -172,7 +172,7 @@ pub async fn fetch(
     .await?;
     // An older registry ignores `with_overviews`, and sends no overviews.
     if request.with_overviews && all.overviews.len() != all.tenants.len() {
-        return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
+        return Err(Failure::too_old("the tenants were not listed", "the health and load columns"));
     }
     Ok(all)
 }

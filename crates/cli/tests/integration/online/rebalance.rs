@@ -106,7 +106,7 @@ async fn in_the_console(app: &Hospitals<'_>) -> Result<()> {
 }
 
 fn dry_run_and_question(app: &Hospitals<'_>) -> Result<()> {
-    let proposed = ["1 tenant with", "hue vn-1 eu-1", "nothing was changed", "0 → 1"];
+    let proposed = ["1 tenant (", "hue vn-1 eu-1", "nothing was changed", "0 → 1"];
     app.expect(&format!("{REBALANCE} --tolerance 10% --dry-run"), 0, &proposed)?;
     let mut terminal = Terminal::run(120, &mut app.admin.command(REBALANCE))?;
     terminal.wait_for("Begin? [y/N]")?;

@@ -53,12 +53,16 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let is_lost = crate::commands::group::evacuation::recover::is_lost(session, group).await;
     let give_up = is_lost && args.no_backup;
     if is_lost && !give_up {
-        session.say(&format!("group {group} is fenced and does not report, so the deletion will wait for it; if the group is lost, add --no-backup"));
+        session.say(&format!(
+            "group {group} is fenced and none of its agents reports, so the deletion will wait; \
+             if the group is lost, add --no-backup"
+        ));
     }
     let (warning, how) = match store {
         _ if give_up => (
             format!(
-                "this gives up {slug} ({id}), whose group {group} is lost; its database is not dropped from that group's hosts"
+                "this abandons {slug} ({id}), whose group {group} is lost; \
+                 its database is not dropped from that group's hosts"
             ),
             "without waiting for its lost group",
         ),
@@ -111,7 +115,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     ended.await.map_err(|failure| match failure.exit {
         Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
             "the tenant is unchanged; remove the cause and try again, or delete the tenant with --no-drill if only \
-             the drill failed, or with --no-backup",
+             the test restore failed, or with --no-backup",
         ),
         Exit::RolledBack if takes_backup => {
             failure.fix("the tenant is unchanged; remove the cause and retry, or delete it with --no-backup")

@@ -42,7 +42,8 @@ pub async fn run(args: Undelete, session: &Session) -> Result<(), Failure> {
             "if `reeve backup ls {tenant}` shows times that can be restored, run `reeve restore {tenant} --time latest --as NEW_TENANT`"
         )),
         Some(v1::ErrorReason::ClaimTaken) => failure.fix(
-            "free that claim, or run `reeve restore ID --backup latest --as NEW_TENANT` with the tenant's former id from `reeve backup ls`",
+            "remove that claim from the tenant that holds it, or run \
+             `reeve restore ID --backup latest --as NEW_TENANT` with the tenant's former id from `reeve backup ls`",
         ),
         _ => failure,
     })?;

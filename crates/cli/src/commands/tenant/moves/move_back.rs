@@ -57,7 +57,7 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
         accept_row_differences: args.differences.accept_row_differences,
         ..Default::default()
     };
-    let mut warning = format!("this loses what {slug} has written since its move");
+    let mut warning = format!("this loses everything written to {slug} since its move");
     if args.confirm.is_none() && !args.trial.dry_run {
         let loss = compare(session, &slug, request.clone()).await?;
         if args.compare {

@@ -49,7 +49,7 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
     write_key(&second, "2b")?;
     let change = format!("key provider file --secret-file {second} --recovery-key");
     app.expect(&format!("{change} {safe}"), 4, &["reeve key recovery"])?;
-    app.expect(&format!("key recovery --root-key {second} --out {recovery}"), 10, &["does not open"])?;
+    app.expect(&format!("key recovery --root-key {second} --out {recovery}"), 10, &["cannot decrypt"])?;
     app.expect(&format!("key recovery --root-key {safe} --out {second}"), 4, &["exists already"])?;
     app.expect(&format!("key recovery --root-key {safe} --out {recovery}"), 0, &["put it in your safe"])?;
     let another = format!("key recovery --root-key {safe} --out {}", app.file("another.key"));

@@ -36,7 +36,7 @@ pub(super) async fn conclude(
             })
         }
         Outcome::Active(operation) => {
-            session.say(&format!("{} is active; the source stays closed", run.slug()));
+            session.say(&format!("{} is active; the source stays closed to connections", run.slug()));
             session.print(&FinishedOperation((*operation).into()))
         }
         Outcome::Unknown => Err(unknown(run)),
@@ -91,5 +91,5 @@ fn unknown(run: &Run<'_>) -> Failure {
 
 fn how_to_reopen(run: &Run<'_>) -> String {
     let (database, statements) = run.reopening();
-    format!("run in the database {database}: {statements}")
+    format!("connect to the database {database} and run: {statements}")
 }

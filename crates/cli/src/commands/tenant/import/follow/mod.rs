@@ -140,7 +140,7 @@ impl Show for Removed {
     fn page(&self) -> Page {
         Page::from(match self.publications.is_empty() {
             true => "nothing to remove".to_owned(),
-            false => "the source has no more leftovers from an import".to_owned(),
+            false => "removed what earlier imports left on the source".to_owned(),
         })
     }
 }

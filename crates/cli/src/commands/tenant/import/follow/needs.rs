@@ -26,7 +26,7 @@ pub(super) fn show<'a>(
     let Some(Plan { closer, name, published, keyless, notes }) = needs.plan else {
         let why = format!("it does not meet {unmet} of the requirements above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
-            .fix("meet them, or import it without --follow"));
+            .fix("meet those requirements, or import without --follow"));
     };
 
     session.say("On the source, the import will:");
@@ -34,8 +34,8 @@ pub(super) fn show<'a>(
         session.say(&format!(" - remove the publication {name} of an earlier import"));
     }
     session.say(&format!(
-        " - create a publication of {published} tables and {SLOTS} temporary replication slots, named {name}; the import gives up if the slots retain \
-         more than {} of WAL",
+        " - create a publication of {published} tables, and {SLOTS} temporary replication slots, named {name}; \
+         the import gives up if the slots retain more than {} of WAL",
         bytes(max_retained_wal)
     ));
     for table in keyless {

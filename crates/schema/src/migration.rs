@@ -188,7 +188,7 @@ pub(crate) fn check_size(path: &str, bytes: u64) -> Result<(), Error> {
             "the file has {bytes} bytes, and at most {FILE_BYTES_MAX} ({} MiB) are allowed",
             FILE_BYTES_MAX >> 20
         ),
-        "split it, or load bulk data after onboarding",
+        "split it, or load bulk data after a tenant is created",
     ))
 }
 

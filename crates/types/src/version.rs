@@ -35,7 +35,9 @@ impl fmt::Display for Versions {
 
 /// The oldest cluster version that any release has written. A node refuses to run a cluster whose version is lower.
 pub const OLDEST: u32 = 8;
-/// The version of a new cluster if its bootstrap command, `Found`, names no version.
+/// The first cluster version, which predates every release. No node runs a cluster at this version, because it is below
+/// `OLDEST`. It remains as the default when a stored bootstrap command, `Found`, has no version field, and as the
+/// required version of `RaiseVersion`, which every node must be able to read.
 pub const FIRST: u32 = 1;
 
 // The three versions below predate `OLDEST`, but the code must still check for them. A node's cluster version is 0

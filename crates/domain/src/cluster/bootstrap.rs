@@ -31,8 +31,8 @@ pub struct BootstrapCluster {
     pub node: NodeId,
     pub api_address: String,
     pub peer_address: String,
-    /// The initial cluster version, taken from the bootstrapping node. Releases that supported only the first cluster
-    /// version did not write this field, so it defaults to that version.
+    /// The initial cluster version, taken from the bootstrapping node. Pre-release builds that supported only the first
+    /// cluster version did not write this field, so it defaults to that version.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

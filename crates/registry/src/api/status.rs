@@ -66,7 +66,7 @@ pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
         return refused;
     }
-    let message = format!("tenant {slug} already exists; change it, or choose another slug");
+    let message = format!("tenant {slug} already exists; change that tenant, or choose another slug");
     let claim = format!("slug {slug}");
     error::status(Reason::ClaimTaken, message, &[("claim", &claim), ("field", "slug")])
 }

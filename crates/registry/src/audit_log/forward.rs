@@ -75,7 +75,7 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
 fn note(node: &NodeContext, result: Result<(), String>) {
     let before = memory(node).reports.forwarding.replace(result.clone());
     match (before, result) {
-        (Some(Err(_)), Ok(())) => info!("audit records are forwarded again"),
+        (Some(Err(_)), Ok(())) => info!("forwarding of audit records has resumed"),
         (None | Some(Ok(())), Err(why)) => warn!(why, "cannot forward audit records; retrying"),
         _ => {}
     }

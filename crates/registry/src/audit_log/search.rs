@@ -112,7 +112,8 @@ async fn one_store(
     let sentence = |first: &String| {
         let (count, name) = (scan.altered.len(), &store.name);
         format!(
-            "objects in store {name} that were altered or that this registry did not write: {count}, such as {first}"
+            "store {name} holds objects that were altered or that this registry did not write: {count}, \
+             such as {first}"
         )
     };
     Ok(scan.altered.first().map(sentence).into_iter().collect())

@@ -74,7 +74,7 @@ impl RejoinProgress {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
             bail!(
-                "the token is already used: it gives this node its old id {id}; create another one with \
+                "the token was already used, and would give this node its old id {id}; create another one with \
                  `reeve cluster join-token --role node`, and run `rejoin` again with it"
             );
         }
@@ -121,8 +121,8 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
-                "no quorum accepted the old certificate, and nothing was moved; start the other nodes if \
-                 they are down, or else {MAKE_TOKEN}"
+                "no quorum accepted the old certificate, so this node's data was not moved; start the other \
+                 nodes if they are down, or else {MAKE_TOKEN}"
             )
         })?;
     }

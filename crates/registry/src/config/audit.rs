@@ -71,7 +71,7 @@ impl Audit {
             return Err(Error::field("audit.forward.key_file", why));
         }
         if (has_ca || has_cert) && matches!(receiver, Some(Receiver::Socket { tls: false, .. })) {
-            let why = "does not use the certificates that are set; write tls://host:port";
+            let why = "uses plain TCP, but ca_file or cert_file is set; write tls://host:port";
             return Err(Error::field("audit.forward.url", why));
         }
         Ok(())

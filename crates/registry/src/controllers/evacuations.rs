@@ -31,7 +31,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             match advance(&node, group.clone()).await {
                 Ok(()) => rounds.set_pause(PAUSE_BUSY),
                 Err(error) => {
-                    warn!(%group, error, "a drain or recovery was not continued; the leader keeps trying")
+                    warn!(%group, error, "cannot advance a drain or recovery; the leader keeps trying")
                 }
             }
         }

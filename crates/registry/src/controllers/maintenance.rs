@@ -40,7 +40,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         };
         for order in orders {
             if let Err(error) = propose(&node, order).await {
-                warn!(error, "a maintenance run was not continued; the leader keeps trying");
+                warn!(error, "cannot advance a maintenance run; the leader keeps trying");
                 break;
             }
         }

@@ -77,7 +77,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
             if let Err(error) =
                 policy::propose(&context, permit, Command::Reverted(found), COMMIT_TIMEOUT).await
             {
-                warn!(%error, %group, "the finding was not committed");
+                warn!(%error, %group, "cannot record that the former primary went back in time");
             }
             return;
         }

@@ -151,7 +151,10 @@ impl Follower {
             if ring.former_files.iter().any(|former| Some(former.id.as_str()) == id) {
                 match files::wipe(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
-                        left = format!("{} holds a former root key ({error})", path.display());
+                        left = format!(
+                            "{} holds a former root key and cannot be wiped ({error})",
+                            path.display()
+                        );
                     }
                     _ => info!(path = %path.display(), "removed the key file of the former provider"),
                 }

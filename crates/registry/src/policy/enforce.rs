@@ -289,7 +289,8 @@ fn evaluate(
         _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
         Some(need) if need.resources.len() > RESOURCES_MAX => Err(Denied::Policy {
             message: format!(
-                "policy {} asks for approval for more than {RESOURCES_MAX} kinds of tenant; select fewer tenants",
+                "policy {} requires approval, but one request can cover at most {RESOURCES_MAX} kinds of tenant; \
+                 select fewer tenants",
                 need.policy
             ),
             policy: need.policy,
@@ -373,7 +374,7 @@ impl Tally<'_> {
             }
             if let Verdict::Forbidden(policy) = verdict {
                 let message = format!(
-                    "policy {policy} forbids you {} on this tenant, and the change would get around that; \
+                    "policy {policy} forbids you the action {} on this tenant, and the change would bypass that; \
                      ask a person who is not restricted by the policy to make the change",
                     action.name
                 );

@@ -67,7 +67,9 @@ impl Denied {
     pub fn by_policy(policy: &Arc<str>, what: &str) -> Denied {
         Denied::Policy {
             policy: policy.clone(),
-            message: format!("policy {policy} forbids you {what}; ask an admin what the policy allows"),
+            message: format!(
+                "policy {policy} forbids you the action {what}; ask an admin what the policy allows"
+            ),
         }
     }
 

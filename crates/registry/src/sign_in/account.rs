@@ -108,7 +108,7 @@ impl Account {
 }
 
 fn no_role(sso: &Sso, claims: &Value, profile: &Profile) -> String {
-    let mut why = format!("no group or address of \"{profile}\" has a role in Reeve");
+    let mut why = format!("no group or e-mail address of \"{profile}\" has a role in Reeve");
     if sso.maps_groups() && claim(claims, &sso.groups_claim).is_none() {
         why += &format!(", and the provider sent no claim {}", sso.groups_claim);
     }

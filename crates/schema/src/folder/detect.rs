@@ -28,7 +28,7 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     if has(MANIFEST) {
         Ok(Layout::Manifest)
     } else if let Some(tool) = unsupported_tool(root, entries) {
-        let what = format!("this is a folder of {tool}, and Reeve cannot read that tool's order or history");
+        let what = format!("this folder is for {tool}, whose migration order and history Reeve cannot read");
         Err(Error::new(
             &root.display().to_string(),
             what,
@@ -38,7 +38,11 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
         Ok(Layout::Drizzle)
     } else if has(PRISMA_LOCK) || entries.iter().any(is_prisma) {
         if !has(PRISMA_LOCK) && entries.iter().any(|entry| entry.name() == "snapshot.json") {
-            warnings.push("these files seem to be Drizzle's, and are read as Prisma's: Drizzle's history table is not filled".to_owned());
+            warnings.push(
+                "these files seem to be Drizzle's, but Reeve reads them in Prisma's layout, \
+                so it will not fill Drizzle's history table"
+                    .to_owned(),
+            );
         }
         Ok(Layout::Prisma)
     } else if 2 * entries.iter().filter(|entry| hasura::is_up(entry)).count() > diesel_files + numbered.len()
@@ -87,7 +91,9 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
             count + used.len()
         ),
         match tools::is_code(left_out[0]) {
-            true => format!("run code with `reeve rollout exec`, or pass --layout {layout}"),
+            true => {
+                format!("run migrations that are code with `reeve rollout exec`, or pass --layout {layout}")
+            }
             false => format!("name the folder that holds the migrations, or pass --layout {layout}"),
         },
     ))

@@ -120,7 +120,7 @@ pub(super) fn check_limits<'a>(root: &Path, entries: impl Iterator<Item = &'a En
                 "the files have {bytes} bytes, and at most {FOLDER_BYTES_MAX} ({} MiB) are allowed",
                 FOLDER_BYTES_MAX >> 20
             ),
-            "load bulk data after onboarding",
+            "remove bulk data from the files, and load it after a tenant is created",
         ));
     }
     Ok(())

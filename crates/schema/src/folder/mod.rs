@@ -163,7 +163,7 @@ impl Plan {
         {
             return Err(Error::new(
                 &entry.path,
-                "only a dump is read as a single file",
+                "the path may be a single file only if that file is a dump",
                 "name the migrations folder",
             ));
         }
@@ -241,7 +241,7 @@ impl Plan {
         }
         if layout != Layout::Drizzle && entries.iter().any(|entry| entry.path == drizzle::JOURNAL) {
             let unread = format!(
-                "{} is not read in the {layout} layout, so files that it does not list run too",
+                "{} is ignored in the {layout} layout, so Reeve also runs files that the journal does not list",
                 drizzle::JOURNAL
             );
             plan.warnings.insert(0, unread);

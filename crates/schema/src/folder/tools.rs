@@ -139,7 +139,9 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
                 "Reeve does not run this Flyway callback",
                 "move its statements to beforeMigrate.sql or afterEachMigrate.sql, or move it out of the folder",
             )),
-            None if OTHER_CALLBACKS.contains(&event) => plan.ignore(entry, "a successful migration does not run this callback"),
+            None if OTHER_CALLBACKS.contains(&event) => {
+                plan.ignore(entry, "Flyway does not run this callback during a successful migration")
+            }
             None => problems.add(misnamed(Layout::Flyway, &entry.path)),
         }
     }
@@ -286,7 +288,8 @@ fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Re
                 "the pg_dump layout allows only one file without a number, but there is also {}",
                 first.path
             ),
-            "name the dump itself, number the files after it like 002_name.sql, or name their tool with --layout",
+            "give the dump's own path, or number the later files like 002_name.sql, \
+             or name the migration tool with --layout",
         ));
     }
     let others = entries.iter().filter(|entry| dump.is_none_or(|dump| dump.path != entry.path));

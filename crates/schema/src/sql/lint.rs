@@ -202,8 +202,8 @@ fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static s
                        add a plain column, then set the default and backfill";
         Some(("adding-serial-column", Harm::RewritesTable, message))
     } else if words.starts(&["update"]) && !words.has(&["where"]) {
-        let message =
-            "locks every row until it commits; update in batches, in a DO block that commits after each";
+        let message = "locks every row until the transaction commits; \
+             update in a DO block that commits after each batch";
         Some(("update-all-rows", Harm::LocksTable, message))
     } else if words.starts(&["lock"]) {
         let message = "locks the table until the migration commits; keep the rest of the file short";

@@ -53,7 +53,7 @@ fn drizzle_runs_only_the_files_in_its_journal_in_journal_order() {
 
     let options = Options { layout: Some(Layout::Numbered), ..Options::default() };
     let numbered = read_with(&files[..3], &options).unwrap();
-    assert!(numbered.warnings[0].contains("files that it does not list run too"));
+    assert!(numbered.warnings[0].contains("files that the journal does not list"));
 }
 
 #[test]

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //! deleted/TENANT                            when the tenant was deleted or erased; not encrypted
-//! keys/wal-NUMBER                           the encrypted key ring, for the WAL archives of one key
+//! keys/wal-NUMBER                           the encrypted key ring, which contains WAL key NUMBER
 //! tenants/TENANT/key                        the tenant's key, encrypted under the root key
 //! tenants/TENANT/BACKUP/ATTEMPT/00000000    8 MiB of the dump, compressed with zstd and then encrypted
 //! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
 //! ```
+//! A WAL key is the key from which the passphrases of WAL archives are derived. Its NUMBER is not a counter: it is the
+//! key's creation time in Unix seconds, or 0 for the cluster's first root key, which is also the first WAL key.
+//!
 //! When an object of a backup is encrypted, its name is used as the associated data. A changed, truncated or moved
 //! object therefore fails to decrypt. The manifest holds the number of parts, so a missing part is detected too.
 

@@ -175,7 +175,7 @@ impl LoginHandler {
             let state = self.ctx.state_with(call, |state| state.find_tenant(&wire.tenant).is_ok()).await?;
             let grant = policy::authorize_role(&state, &call.caller, call.action())?;
             if !has_reason && reeve_domain::access::role::may_request(grant.principal().role, call.action()) {
-                let why = "your role must ask an admin for a login, with a reason; add a reason";
+                let why = "with your role, a login needs an admin's approval; give a reason to request it";
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
             let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?.id.clone();
@@ -319,7 +319,7 @@ fn usable(
             "the tenant's primary did not create the login in time, perhaps because a migration is running; \
              see `reeve tenant status`"
         }
-        None => "the login ended before it was ready; ask for a longer duration",
+        None => "the login expired or was revoked before it was ready; ask for a longer duration",
     };
     Err(Refusal::WrongState {
         tenant: tenant.slug.to_string(),

@@ -55,9 +55,11 @@ impl SchemaService for SchemaHandler {
         let channel = push.channel.clone();
         if wire.trial {
             if !wire.validate_only {
-                return Err(
-                    BadField::new("trial", "needs validate_only; push when the trial has passed").into()
-                );
+                return Err(BadField::new(
+                    "trial",
+                    "needs validate_only; run the trial first, then push in a second call",
+                )
+                .into());
             }
             let mut create = scratch::tenant(&self.ctx, trial::PREFIX, channel)?;
             create.channel =
@@ -231,7 +233,7 @@ fn tenant_counts<'a>(state: &'a State, call: &AdmittedCall) -> Result<BTreeMap<&
 fn not_pushed(state: &State, name: &Name) -> Status {
     let why = match schema::channel_names(state).contains(name) {
         true => format!(
-            "schema channel {name} is a folder on agents, and the registry does not have its files; \
+            "schema channel {name} exists only as a folder on agents' hosts, so the registry lacks its files; \
              store them with `reeve schema push {name} DIR`"
         ),
         false => schema::unknown_channel(state, name),

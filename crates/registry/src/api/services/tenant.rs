@@ -45,7 +45,7 @@ impl TenantService for TenantHandler {
             if !wire.validate_only {
                 return Err(convert::BadField::new(
                     "import.trial",
-                    "needs validate_only; import when the trial has passed",
+                    "needs validate_only; run the trial first, then import in a second call",
                 )
                 .into());
             }

@@ -114,7 +114,8 @@ impl ResolverService for ResolverHandler {
             });
             if ca_bytes > BATCH_CA_BYTES_MAX {
                 let why = format!(
-                    "the response would repeat over {} MiB of providers' CAs; set external_ca_once, or send at most {} claims",
+                    "the response would hold more than {} MiB of external providers' CA certificates; \
+                     set external_ca_once, or send at most {} claims",
                     BATCH_CA_BYTES_MAX >> 20,
                     items.len()
                 );

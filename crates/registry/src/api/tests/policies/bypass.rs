@@ -95,10 +95,9 @@ async fn a_call_is_refused_if_a_policy_forbids_any_action_that_it_implies() {
     for (action, rpc, fields) in cases {
         fleet.apply("p", &forbid_on_prod(action)).await;
         let result = call(&fleet.admin, rpc, fields).await;
-        if !result
-            .as_ref()
-            .is_err_and(|status| status.message().contains(&format!("policy p forbids you {action}")))
-        {
+        if !result.as_ref().is_err_and(|status| {
+            status.message().contains(&format!("policy p forbids you the action {action}"))
+        }) {
             allowed.push((action, rpc, result));
         }
     }
@@ -159,7 +158,8 @@ async fn a_forbidden_credential_read_is_refused_and_audited() {
         refused,
         [
             "anonymous call.refused action/tenant.read ListTenants: UNAUTHENTICATED: a certificate of this cluster is needed",
-            "spiffe://hospital/svc/ehr call.refused action/credential.read GetCredential: PERMISSION_DENIED: policy p forbids you credential.read",
+            "spiffe://hospital/svc/ehr call.refused action/credential.read GetCredential: \
+             PERMISSION_DENIED: policy p forbids you the action credential.read",
         ]
     );
 }

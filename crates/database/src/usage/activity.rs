@@ -137,7 +137,7 @@ async fn statements(
         let what = "creating the extension pg_stat_statements in the database postgres";
         server.capabilities().require(Capability::UntrustedExtensions, what)?;
         if !is_primary {
-            return Ok(Err("the view pg_stat_statements has not reached this standby yet. Ask again"));
+            return Ok(Err("the view pg_stat_statements has not reached this standby yet; try again"));
         }
         server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
     }
@@ -178,10 +178,10 @@ pub async fn signal(
     let session = frozen_text::session(pid);
     match signalled {
         Some(Some(true)) => Ok(MemberActivity::default()),
-        Some(None) => Err(format!("that statement of {session} has already ended")),
+        Some(None) => Err(format!("the selected statement of {session} has already ended")),
         None if session_start.is_some() => Err(format!("{session} has already ended")),
         Some(Some(false)) if !terminate => {
-            Err(format!("{session} runs no statement, so only --terminate can end its transaction"))
+            Err(format!("{session} is idle, so only --terminate can end its transaction"))
         }
         _ => Err(format!("the tenant's services and personal logins have no {session}")),
     }

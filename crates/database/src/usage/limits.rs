@@ -81,7 +81,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
                 other => other?,
             }
             if let Err(error) = drop_triggers(server, tenant).await {
-                debug!(%tenant, %error, "tables are in use, so the quota's triggers stay; they do nothing now");
+                debug!(%tenant, %error, "cannot drop the quota's triggers; they no longer block writes");
             }
             Ok(())
         }

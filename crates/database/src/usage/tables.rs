@@ -14,7 +14,7 @@ const LIMITS: &str = "SET lock_timeout = '50ms'; SET statement_timeout = '800ms'
 /// The total time for measuring the exact sizes and, if that fails, reading estimates. The timeout is short because
 /// the same response also lists the tenant's sessions. That list matters more, and must not be delayed.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
-pub(super) const CATALOG_TIMED_OUT: &str = "the database's catalog was not read in time";
+pub(super) const CATALOG_TIMED_OUT: &str = "timed out reading the database's catalog";
 
 /// Lists the largest tables. `session` is an admin session in the tenant's database, or the reason why no session
 /// could be opened.

@@ -247,7 +247,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     }
     let tenant = state.tenant(&order.tenant)?;
     if tenant.status != tenant::Status::Active || tenant.dispute.is_some() {
-        // In this message, "served" means that the tenant is active and not in dispute.
+        // Released wording. Users see: "needs an active tenant that is not fenced".
         return Err(tenant.wrong_state("a login needs a tenant that is served; see `reeve tenant status`"));
     }
     let group = state.group(&tenant.placement.group)?;

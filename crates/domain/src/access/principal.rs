@@ -238,6 +238,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
 
     let node = match (token.role, order.node) {
         (Role::Node, Some(addresses)) => Some(add_node(state, addresses)?),
+        // Released wording. Users see: "is required for a registry node".
         (Role::Node, None) => return Err(Refusal::field("peer_address", "a node must say where it is")),
         _ => None,
     };

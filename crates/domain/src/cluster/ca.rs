@@ -256,6 +256,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
             swap(state, at, Issuing);
         }
         (Order::Switch(_), Some(Issuing)) => {
+            // Released wording. Users see: "the new root already issues certificates".
             return Err(refuse("the new root issues already; run `reeve ca rotate finish`"));
         }
         (Order::Finish(gate), Some(Issuing)) | (Order::Revert(gate), Some(Reverting)) => {
@@ -265,6 +266,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
             }
         }
         (Order::Finish(_), Some(Trusting | Reverting)) => {
+            // Released wording. Users see: "the new root is not issuing certificates;".
             return Err(refuse("the new root does not issue; run `reeve ca rotate switch` first"));
         }
         // These two reverts skip the gate check, because the old root has been trusted all along.

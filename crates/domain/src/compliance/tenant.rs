@@ -112,7 +112,7 @@ fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observat
                 "pg_hba.conf is the provider's, so Reeve cannot show that every address needs TLS".to_owned(),
             ),
             Some((Outcome::Passed, _)) => {
-                (Outcome::Passed, "the primary admits TLS only, and has no session without it".to_owned())
+                (Outcome::Passed, "the primary accepts TLS only, and all its sessions use TLS".to_owned())
             }
             _ => (Outcome::NotChecked, "no isolation check has passed recently".to_owned()),
         });
@@ -181,7 +181,7 @@ fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
     let problem = if matches!(catalog.last_load(latest), Some(Load::Failed(_))) {
         "failed to load"
     } else if catalog.lacks_key() {
-        "a later one cannot be read without the tenant's key"
+        "a later backup cannot be read without the tenant's key"
     } else if catalog.replaced.is_some() {
         "was taken before a restore or a move replaced the database"
     } else if every_ms == 0 || backup::store::for_tenant(state, tenant).is_none() {
@@ -271,7 +271,7 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
         } else if !state.audit_store.members.contains_key(name) {
             (Outcome::NotChecked, format!("no record of {name} is known to be in the audit store yet"))
         } else {
-            (Outcome::Passed, format!("{name} sends its records, and has no alert about them"))
+            (Outcome::Passed, format!("{name} sends its audit records, with no alert about them"))
         }
     };
     let group = state.groups.get(&tenant.placement.group);

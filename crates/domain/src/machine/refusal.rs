@@ -15,6 +15,7 @@ use crate::values::{Claim, Name};
 #[serde(deny_unknown_fields)]
 pub enum Refusal {
     /// The request id was already used for a different request.
+    // Released wording. Users see: "was used for another request; use a new id".
     #[error("request_id was used for another request; take a new one")]
     RequestIdReused,
     /// The table of saved results is full, for this caller or for the cluster.
@@ -48,6 +49,7 @@ pub enum Refusal {
     #[error("no region {0}; `reeve group ls` shows the regions")]
     RegionUnknown(Name),
     /// No group can take the tenant.
+    // Released wording. Users see: "has capacity for a".
     #[error("no group in region {region} has room for a {class} tenant; add an agent there")]
     NoCapacity {
         /// The requested region.

@@ -7,7 +7,7 @@
 use crate::machine::frozen_text::ORPHANED;
 
 /// Phrases as stored, and as shown.
-const PHRASES: [(&str, &str); 15] = [
+const PHRASES: [(&str, &str); 30] = [
     (
         "a deleted tenant can be restored only from a backup",
         "no WAL archive is known to hold this deleted tenant, so it can be restored only from a backup",
@@ -38,6 +38,39 @@ const PHRASES: [(&str, &str); 15] = [
     ("nothing is left to look after", "a resolved alert needs no acknowledgement"),
     (", which is over within a minute, exists already", " is still open; it resolves within a minute"),
     ("is not known to know version", "has not reported that it supports version"),
+    ("needs a tenant that is served", "needs an active tenant that is not fenced"),
+    (
+        "has had your e-mail address, so this is",
+        "shares a current or former e-mail address with you, so this is",
+    ),
+    ("repeating the request asks for a new one", "repeat the request to ask for a new approval"),
+    ("a node must say where it is", "is required for a registry node"),
+    (
+        "its group is being recovered with it; wait for that",
+        "its database is being recovered with its group's server; wait for the recovery",
+    ),
+    (
+        "a copy has the window of its original; change that one",
+        "a copy inherits its point-in-time window; set it on the original store",
+    ),
+    (
+        "use --force to let that take its place, with what has been copied so far",
+        "use --force to replace the store with that copy, losing whatever is not copied yet",
+    ),
+    ("the new root issues already", "the new root already issues certificates"),
+    ("the new root does not issue;", "the new root is not issuing certificates;"),
+    ("was used for another request; take a new one", "was used for another request; use a new id"),
+    (
+        "it has no kept source: it was not moved, or what the move left has expired",
+        "it cannot be moved back: it was never moved, or the data kept from its move has expired",
+    ),
+    ("the move may only be online", "an online move was required, but only an offline move is possible"),
+    ("is not known until the tenant's size is;", "cannot be estimated without the tenant's size;"),
+    ("versions, which is the most;", "versions, which is the limit;"),
+    (
+        "add --take-over, and it gets those that you may see",
+        "add --take-over, after which it gets the events that you may see",
+    ),
 ];
 
 /// Returns a stored message in the wording that users see.

@@ -122,6 +122,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 /// The refusal when the tenant was never moved, or when the move's old database or backup is gone.
 fn no_source(tenant: &Tenant) -> Refusal {
     tenant.wrong_state(
+        // Released wording. Users see: "it cannot be moved back: it was never moved, or the data kept from its move has
+        // expired".
         "it has no kept source: it was not moved, or what the move left has expired or was removed; \
          use `reeve tenant move` or restore a backup",
     )

@@ -62,6 +62,7 @@ pub(crate) fn is_new(state: &State, name: &Name, version: &str) -> Result<bool, 
             Err(Refusal::field("version", why))
         }
         _ if versions.len() >= VERSIONS_MAX => {
+            // Released wording. Users see: "versions, which is the limit;".
             let why = format!("{name} has {VERSIONS_MAX} versions, which is the most; use another channel");
             Err(Refusal::field("version", why))
         }

@@ -59,7 +59,7 @@ pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> 
 /// Locks the tenant for the operation. Fails unless the tenant is active or suspended.
 pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
-        // In this message, "doors" means the tenant's HBA rules.
+        // Released wording. Users see: "can have its allowlist changed".
         return Err(tenant.wrong_state("only an active or a suspended tenant has doors to change"));
     }
     tenant.operation = Some(operation.clone());

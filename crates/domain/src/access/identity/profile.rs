@@ -103,6 +103,7 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     let mut inviters = super::creators(state, approver).into_iter();
     let why = if is_same_person(state, approver, person) {
         format!(
+            // Released wording. Users see: "shares a current or former e-mail address with you, so this is".
             "{} has had your e-mail address, so this is your own request{ASK_ANOTHER_PERSON}",
             short_id(person)
         )

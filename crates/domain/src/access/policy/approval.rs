@@ -292,7 +292,7 @@ fn wrong_state(id: &ApprovalId, status: Status) -> Refusal {
     let next = match status {
         Status::Pending => "wait for a decision",
         Status::Approved => "the requester can now repeat the request",
-        // In this message, "a new one" is a new approval.
+        // Released wording. Users see: "repeat the request to ask for a new approval".
         Status::Rejected | Status::Used | Status::Expired => "repeating the request asks for a new one",
     };
     Refusal::ApprovalState(format!("approval {id} is {}; {next}", status.as_str()))

@@ -33,7 +33,8 @@ pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) 
         return Err(tenant.wrong_state(&next));
     }
     if whole_server::tenants(state, group).any(|id| *id == tenant.id) {
-        // The message means that the group's whole server is being recovered, including this tenant's database.
+        // Released wording. Users see: "its database is being recovered with its group's server; wait for the
+        // recovery".
         return Err(tenant.wrong_state("its group is being recovered with it; wait for that"));
     }
     operation::abandon(state, at, "its tenant was given up", |o| o.tenant == tenant.id);

@@ -139,7 +139,7 @@ fn check_same_settings(tenant: &Tenant, create: &Create) -> Result<(), Refusal> 
         return Ok(());
     }
     Err(tenant.wrong_state(&format!(
-        "it keeps its slug and settings; run `reeve tenant reclaim {id} {slug} --channel {channel}`"
+        "a known tenant keeps its slug and settings; run `reeve tenant reclaim {id} {slug} --channel {channel}`"
     )))
 }
 

@@ -180,6 +180,8 @@ pub(crate) fn part_at<'a>(
     let slug = deleted::slug_of(state, tenant)?;
     if deleted::get(state, tenant).is_some() && deleted_tenants::stays(state, tenant).is_empty() {
         // The tenant had no WAL archive, or was deleted before cluster version 10.
+        // Released wording. Users see: "no WAL archive is known to hold this deleted tenant, so it can be restored only
+        // from a backup".
         let why = "a deleted tenant can be restored only from a backup";
         return Err(Refusal::field("source.time", why));
     }

@@ -272,7 +272,7 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
         }
     };
     if original.is_some() && order.pitr_days.is_some() {
-        // A copy inherits its point-in-time window, so the user must set `pitr_days` on the original store.
+        // Released wording. Users see: "a copy inherits its point-in-time window; set it on the original store".
         let why = "a copy has the window of its original; change that one";
         return Err(Refusal::field("pitr_days", why));
     }

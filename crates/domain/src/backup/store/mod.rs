@@ -201,6 +201,8 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
     // With `--force`, the copy replaces the store, and anything that is not yet copied is dropped from the catalog.
     if let Some(copy) = copy::copy_of(state, name).filter(|_| !order.force) {
         let why = format!(
+            // Released wording. Users see: "use --force to replace the store with that copy, losing whatever is not
+            // copied yet".
             "store {} is its copy; use --force to let that take its place, with what has been copied so far",
             copy.name
         );

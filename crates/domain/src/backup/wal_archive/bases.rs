@@ -256,7 +256,7 @@ fn archive_for(state: &State, order: &Request) -> Result<ArchiveRef, Refusal> {
     features::require(state, name, Feature::PointInTimeRestore, "group")?;
     let is_supported = group.primary_member().is_some_and(|primary| primary.facts.steps.contains(CAPABILITY));
     let why = match super::written(state, group) {
-        _ if group.fenced => format!("group {name} is fenced, so its primary runs no job"),
+        _ if group.fenced => format!("group {name} is fenced, so it cannot take or verify a base backup"),
         _ if super::archiving_store(state, group).is_none() => format!(
             "region {} has no backup store with --pitr-days above 0; add one with `reeve backup store add`",
             group.region

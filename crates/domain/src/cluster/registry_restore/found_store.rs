@@ -115,7 +115,7 @@ pub fn adopt(
         Some(copy) if copy.url == inventory.url && endpoint(&copy.s3) == endpoint(&s3) => {
             dissolve_copy(state, &store.name, &copy.name);
             notes.push(Note::new(
-                format!("the copy {} takes the place and the name of store {}", copy.name, store.name),
+                format!("the copy {} replaces store {}, and takes its name", copy.name, store.name),
                 format!(
                     "reeve backup store add URL --region {} --name {} --copy-of {}",
                     store.region, copy.name, store.name
@@ -220,7 +220,7 @@ fn update_archives(state: &mut State, store: &Store, inventory: &Inventory) -> V
         if !state.groups.get(&at.group).is_some_and(|group| continues(state, group, &at)) {
             let folder = at.folder();
             notes.push(Note::new(
-                format!("the registry's backup does not know the server that wrote the WAL archive {folder}"),
+                format!("the server that wrote the WAL archive {folder} is not in the registry's backup"),
                 format!("reeve backup restore-server {} {folder} --root-key FILE --out DIR", inventory.url),
             ));
             continue;

@@ -229,7 +229,7 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
     operation.wanted = None;
     operation.locks.clear();
     operation.reason = "RESTORED".to_owned();
-    // This stored text means that the agents' records show that the operation ended after the snapshot was taken.
+    // Released wording. Users see: "it ended after the snapshot was taken, according to the agents' records".
     operation.detail = "it ended behind the snapshot, as the records of agents say".to_owned();
     operation.modified = state.revision.next();
     state.store_operation(operation);

@@ -72,7 +72,7 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     }
     let knows = |id: &NodeId| order.known.get(id).is_some_and(|known| known.holds(order.to));
     if let Some(behind) = state.nodes.keys().find(|id| !knows(id)) {
-        // Means: the node has not reported that it supports this version.
+        // Released wording. Users see: "has not reported that it supports version".
         let why = format!("node {behind} is not known to know version {}; upgrade it first", order.to);
         return Err(Refusal::Fenced(why));
     }

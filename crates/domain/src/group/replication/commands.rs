@@ -313,7 +313,7 @@ pub fn switchover_target(
         (!is_current(status), Reverse(group.priority_of(name)), status.replay_lag_bytes, *name)
     });
     best.map(|(name, _)| name.clone()).ok_or_else(|| {
-        let who = named.map_or("no promotable local standby streams".to_owned(), |name| {
+        let who = named.map_or("no promotable local standby is streaming".to_owned(), |name| {
             format!("{name} does not stream")
         });
         Refusal::field("to", format!("{who} with less than {} MiB of lag", SWITCHOVER_LAG_BYTES >> 20))

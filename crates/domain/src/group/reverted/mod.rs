@@ -186,7 +186,7 @@ pub fn explain(state: &State, group: &Group) -> Option<String> {
     let found = finding(state, name)?;
     let next = match choice(state, name) {
         Some(Choice::Replay(_)) => "Its agent is replaying the archive".to_owned(),
-        Some(Choice::FromHere) => "Its agent is opening it without the later commits".to_owned(),
+        Some(Choice::FromHere) => "Its agent is reopening the server without the later commits".to_owned(),
         None if needs_election(state, group) => format!(
             "{}. To give up the later commits, run `reeve group resume {name} --from-here`",
             ways_back_with_standbys(name)

@@ -160,12 +160,12 @@ fn archive_to_replay(state: &State, group: &Group, finding: &Finding) -> Result<
                 .map(|wanted| ArchiveRef { epoch: later.epoch, wal_key: later.wal_key, ..wanted }),
             format!(
                 "the registry lacks the store or the WAL key of the newest WAL archive of group {name}; recover \
-                 everything with `reeve recover`, or go on from here"
+                 everything with `reeve recover`, or give up the later commits with --from-here"
             ),
         ),
         None => (
             known.filter(|one| !one.ranges().is_empty()).map(|one| one.at.clone()),
-            format!("group {name} has no WAL archive with a base backup, so it can only go on from here"),
+            format!("group {name} has no WAL archive with a base backup, so only --from-here is possible"),
         ),
     };
     archive.ok_or_else(|| Refusal::field("resume_reverted", why))

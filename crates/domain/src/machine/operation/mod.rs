@@ -229,10 +229,13 @@ impl Operation {
             steps.any(|s| s.goal == goal && s.state == StepState::Done)
         };
         match self.kind {
+            // Released wording. Users see: "a deletion cannot be cancelled".
             Kind::Offboard => Some(("being offboarded", "offboarding cannot be taken back")),
             // The new password is already in use, so the rotation must continue until the old password is retired.
             Kind::Rotate if is_done(Goal::PublishCredential) => Some((
                 "being given a new credential",
+                // Released wording. Users see: "the new one is already in use, so the rotation continues until the old
+                // one is retired".
                 "it is published and in use; it goes on until the former one is retired",
             )),
             _ => None,

@@ -330,9 +330,10 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
         if holds {
             state.free_tenant(&operation.tenant, at);
         }
-        // The detail means: the operation was queued in the snapshot, so request it again if it is still needed.
         operation.reason = "RESTORED".to_owned();
         operation.detail =
+            // Released wording. Users see: "it was queued in the backup that the registry was restored from; start it
+            // again if you still need it".
             "it waited for its turn in the copy; say it again if it is still wanted".to_owned();
         end_unbegun(state, at, operation);
     }

@@ -314,7 +314,7 @@ pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refus
         return Err(Refusal::WrongState {
             tenant: operation.slug.to_string(),
             state: "being worked on".to_owned(),
-            // The text means: only a stuck operation can be retried manually.
+            // Released wording. Users see: "busy; only a stuck operation can be retried".
             next: "only a stuck operation is tried again by a person".to_owned(),
         });
     }

@@ -49,6 +49,7 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
         return Err(Refusal::WrongState {
             tenant: alert.subject,
             state: format!("not in alert {} any more", alert.id),
+            // Released wording. Users see: "a resolved alert needs no acknowledgement".
             next: "nothing is left to look after".to_owned(),
         });
     }
@@ -70,7 +71,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
     check(&order.note)?;
     let id = id(Kind::Test, TEST_SUBJECT);
     if state.alerts.get(&id).is_some_and(super::Alert::is_open) {
-        // This refusal means that the previous test alert is still open. It resolves within a minute.
+        // Released wording. Users see: "the test … is still open; it resolves within a minute".
         return Err(Refusal::AlreadyExists(format!("the test {id}, which is over within a minute,")));
     }
     raise(

@@ -196,6 +196,7 @@ impl Online {
             return Some(Objection {
                 code: ONLINE_NOT_POSSIBLE,
                 field: "options.online_only",
+                // Released wording. Users see: "an online move was required, but only an offline move is possible".
                 why: format!("the move may only be online{because}"),
             });
         }
@@ -212,6 +213,7 @@ impl Online {
                 seconds(limit)
             ),
             None => format!(
+                // Released wording. Users see: "cannot be estimated without the tenant's size;".
                 "the pause of an offline move is not known until the tenant's size is; take a backup first{because}"
             ),
         };

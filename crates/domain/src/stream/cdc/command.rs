@@ -229,7 +229,8 @@ fn check_source(state: &State, source: &Source) -> Result<(), Refusal> {
             let tenant = state.tenant(id)?;
             if !is_served(state, tenant) {
                 return Err(
-                    tenant.wrong_state("a stream needs a tenant that is served; see `reeve tenant status`")
+                    // Released wording. Users see: "needs an active tenant that is not fenced".
+                    tenant.wrong_state("a stream needs a tenant that is served; see `reeve tenant status`"),
                 );
             }
         }

@@ -69,6 +69,7 @@ impl Update {
         // hidden from that admin. The take-over must be explicit, because it can change which events are sent.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
+                // Released wording. Users see: "add --take-over, after which it gets the events that you may see".
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",
                 self.name, hook.creator
             );

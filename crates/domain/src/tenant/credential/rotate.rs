@@ -114,6 +114,7 @@ pub(crate) fn hold(
     };
     if (next.version, next.slot) != (credential.version + 1, credential.active.other()) {
         return Err(Refusal::Fenced(format!(
+            // Released wording. Users see: "was generated; retry the request".
             "credential version {} is in force, and {} was drawn; ask again",
             credential.version, next.version
         )));
@@ -234,6 +235,7 @@ pub(crate) fn drained(state: &State, operation: &Operation, grace_ms: u64) -> Ve
     };
     let version = tenant.credential.version;
     if is_drained(state, operation) {
+        // Released wording. Users see: "none holds a credential older than v…".
         return vec![format!("clients: nobody holds anything before v{version}")];
     }
     let mut behind = credential::behind(state, &tenant.id, version);

@@ -72,7 +72,7 @@ fn a_switchover_goes_to_a_standby_that_has_caught_up() {
         (Some("b c r"), None, Ok("b")),
         (Some("c r"), None, Ok("c")),
         (Some("b c r"), Some("r"), Ok("r")),
-        (Some("r"), None, Err("no promotable local standby streams")),
+        (Some("r"), None, Err("no promotable local standby is streaming")),
         (Some("b"), Some("c"), Err("c does not stream")),
         (Some("b"), Some("a"), Err("a is the primary")),
         (None, None, Err("use a failover")),

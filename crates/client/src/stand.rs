@@ -57,8 +57,8 @@ impl Feed {
 
     /// Discards all pending final reports, as if the registry had received them. A final report states that the
     /// process no longer holds any credential of a tenant.
-    pub fn hear_farewells(&self) {
-        while self.0.pools.held().farewell().now_or_never().is_some() {}
+    pub fn drain_final_reports(&self) {
+        while self.0.pools.held().final_report().now_or_never().is_some() {}
     }
 
     fn say(&self, event: Event) {

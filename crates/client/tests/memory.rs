@@ -113,6 +113,6 @@ async fn open_pools(fleet: &Fleet, feed: &stand::Feed, numbers: std::ops::Range<
         fleet.pool(&tenant.try_into().unwrap(), Access::Write).await.unwrap();
         // Let the evicted pool close.
         tokio::task::yield_now().await;
-        feed.hear_farewells();
+        feed.drain_final_reports();
     }
 }

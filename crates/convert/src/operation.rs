@@ -75,8 +75,9 @@ pub(super) fn warnings<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Vec<Str
     let mut found: Vec<String> = Vec::new();
     let lines = steps.into_iter().flat_map(|step| &step.proof);
     for warning in lines.filter_map(|line| line.strip_prefix(WARNING)) {
-        if !found.iter().any(|known| known == warning) {
-            found.push(warning.to_owned());
+        let warning = stored_text::message(warning);
+        if !found.contains(&warning) {
+            found.push(warning);
         }
     }
     found

@@ -49,7 +49,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent resolve calls to the registry.
 const ASKING_MAX: usize = 64;
 const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(5);
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of times that `pool` resolves a changed tenant again, and the delay between those attempts.
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
@@ -376,7 +376,7 @@ impl Fleet {
         let acks = held.iter().map(|one| {
             // This is best effort. If the report is lost, the registry assumes that this process still uses the
             // password. The next password rotation then has to wait for its full grace period.
-            acknowledge::say(&self.inner.api, one, FAREWELL_TIMEOUT)
+            acknowledge::say(&self.inner.api, one, FINAL_REPORT_TIMEOUT)
         });
         futures::future::join_all(acks).await;
     }

@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 ///
 /// The registry counts these reports towards its rate limit for fetching credentials. With this delay, they use at
 /// most a tenth of that limit. The delay is skipped when many reports are waiting.
-const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
+const FINAL_REPORT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Sends the acknowledgements from the `due` queue in order. While that queue is empty, sends the final reports for
 /// tenants that are no longer in use. The queue has priority, because a password rotation may be waiting for one of
@@ -31,18 +31,18 @@ const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
     let mut last_pause = Instant::now();
     loop {
-        let farewell = async {
+        let final_report = async {
             if !held.is_crowded() {
                 sleep_until(last_pause).await;
             }
-            let one = held.farewell().await;
-            last_pause = Instant::now() + FAREWELL_PAUSE;
+            let one = held.final_report().await;
+            last_pause = Instant::now() + FINAL_REPORT_PAUSE;
             one
         };
         let one = tokio::select! {
             biased;
             Some(one) = due.recv() => one,
-            one = farewell => one,
+            one = final_report => one,
         };
         let mut pause = PAUSE_MIN;
         while let Err(error) = say(&api, &one, TIMEOUT).await {

@@ -4,7 +4,7 @@
 //! version have closed their connections. This module does no I/O. It only puts acknowledgements on an mpsc channel.
 //!
 //! Code that uses a version holds a lease on it. To bound memory, the tracker forgets tenants that have no lease and
-//! were not used recently. For each such tenant, the process sends a final report (`farewell` in the code). The report
+//! were not used recently. For each such tenant, the process sends a final report. The report
 //! tells the registry that the process holds no version of the tenant's credential at all.
 //!
 //! The registry identifies this process by an instance name. If a forgotten tenant is used again, its credential is
@@ -43,9 +43,9 @@ pub(crate) struct CredentialTracker {
 struct TrackerState {
     tenants: HashMap<TenantId, TenantVersions>,
     /// How many tenants have been forgotten.
-    farewells: u64,
+    final_reports: u64,
     /// The latest final report, which may not have reached the registry yet.
-    farewell: Option<Acknowledgement>,
+    final_report: Option<Acknowledgement>,
     /// How many leases have ended.
     ends: u64,
 }
@@ -61,7 +61,7 @@ struct TenantVersions {
     newest: Rank,
     /// The last acknowledged version. Before the first acknowledgement, this is the first version that was leased.
     acknowledged: u64,
-    /// The value of [`TrackerState::farewells`] when the tenant was added. It is part of the instance name.
+    /// The value of [`TrackerState::final_reports`] when the tenant was added. It is part of the instance name.
     generation: u64,
     /// The value of [`TrackerState::ends`] when the tenant's last lease ended.
     ended: u64,
@@ -98,7 +98,7 @@ impl CredentialTracker {
     /// Leases a version. Returns `None` if a later rank is known.
     pub(super) fn lease(&self, tenant: &TenantId, rank: Rank) -> Option<CredentialLease> {
         let mut book = self.book.lock();
-        let generation = book.farewells;
+        let generation = book.final_reports;
         let versions = book.tenants.entry(tenant.clone()).or_insert_with(|| TenantVersions {
             acknowledged: rank.2,
             generation,
@@ -128,7 +128,7 @@ impl CredentialTracker {
 
     /// Waits until too many tenants are tracked. Then forgets one tenant, and returns the final report for it. The
     /// caller must have delivered the previous final report.
-    pub(crate) async fn farewell(&self) -> Acknowledgement {
+    pub(crate) async fn final_report(&self) -> Acknowledgement {
         self.when(CredentialTracker::forget_one).await
     }
 
@@ -153,7 +153,7 @@ impl CredentialTracker {
 
     fn forget_one(&self) -> Option<Acknowledgement> {
         let mut book = self.book.lock();
-        book.farewell = None;
+        book.final_report = None;
         let remembered = book.tenants.len();
         if remembered <= self.remembered_max {
             return None;
@@ -163,9 +163,9 @@ impl CredentialTracker {
         let versions = book.tenants.remove(&tenant)?;
         // The map can grow large while the registry is unreachable, because final reports cannot be delivered then.
         book.tenants.shrink_to(remembered + remembered / 2);
-        book.farewells += 1;
-        book.farewell = Some(self.behind(tenant, &versions));
-        book.farewell.clone()
+        book.final_reports += 1;
+        book.final_report = Some(self.behind(tenant, &versions));
+        book.final_report.clone()
     }
 
     fn take_if_idle(&self) -> Option<Vec<Acknowledgement>> {
@@ -173,10 +173,10 @@ impl CredentialTracker {
         if book.tenants.values().any(|versions| !versions.leases.is_empty()) {
             return None;
         }
-        let farewell = book.farewell.take();
+        let final_report = book.final_report.take();
         let all = book.tenants.drain();
         let all = all.map(|(tenant, versions)| self.behind(tenant, &versions));
-        Some(all.chain(farewell).collect())
+        Some(all.chain(final_report).collect())
     }
 
     /// Builds a final report. An acknowledgement releases all older versions, so the report acknowledges the newest

@@ -35,7 +35,7 @@ const QUIET: Duration = Duration::from_secs(2);
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Before a diverged leader stops, it waits up to this long for a peer to receive its report of the divergence.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const CONDEMNED: &str = "diverged.json";
 
 /// This node's data about the current comparison.
@@ -321,7 +321,7 @@ impl Consensus {
                     // Report the divergence to the peers before this leader stops.
                     self.tell_once();
                     let is_delivered = || self.compare().0.is_delivered.load(Ordering::Relaxed);
-                    self.until(FAREWELL_MAX, is_delivered).await;
+                    self.until(DELIVERY_TIMEOUT, is_delivered).await;
                     return self.compare().condemn(index);
                 }
                 let odd = nodes.into_iter().map(|node| (node, index)).collect();

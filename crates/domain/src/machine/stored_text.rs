@@ -7,7 +7,8 @@
 use crate::machine::frozen_text::ORPHANED;
 
 /// Phrases as stored, and as shown.
-const PHRASES: [(&str, &str); 30] = [
+const PHRASES: [(&str, &str); 31] = [
+    ("the closed source was not backed up", "the database on the former group was not backed up"),
     (
         "a deleted tenant can be restored only from a backup",
         "no WAL archive is known to hold this deleted tenant, so it can be restored only from a backup",

@@ -377,6 +377,7 @@ impl Workflow for Move {
     }
 
     fn failure_warning(&self, operation: &Operation) -> Option<&'static str> {
+        // Released wording. Users see: "the database on the former group was not backed up".
         (self.has_switched_online() && operation.is_running(Goal::TakeBackup))
             .then_some("the closed source was not backed up, so `reeve tenant move-back` is not possible")
     }

@@ -61,7 +61,11 @@ impl BackupMetrics {
                 "backup_copy_lag_seconds",
                 "How far a copy of a backup store lags behind the original store; up to 10 min is normal",
             ),
-            drills: add(to, "restore_drills", "Tenants, by the result of their last restore drill"),
+            drills: add(
+                to,
+                "restore_drills",
+                "Tenants, by the result of their last restore drill; a group's failed drill by time counts as one more failure",
+            ),
             longest_drill: add(
                 to,
                 "restore_drill_longest_seconds",

@@ -96,14 +96,14 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     // The leader removes itself from the membership. It remains the leader until it has transferred leadership.
     let sole_member = BTreeMap::from([(1, BasicNode::new("n1"))]);
     let sole_member = step(3, Membership::new(vec![[1].into()], sole_member).unwrap());
-    let mut farewell = tell(vec![sole_member], 3);
-    farewell.prev_log_id = Some(log_id(TERM, LEADER, last.index + 2));
-    let message = envelope(LEADER, &farewell);
+    let mut last_append = tell(vec![sole_member], 3);
+    last_append.prev_log_id = Some(log_id(TERM, LEADER, last.index + 2));
+    let message = envelope(LEADER, &last_append);
     leader.append(wire::AppendRequest { envelope: message }).await.unwrap();
     cluster.wait_until(1, committed(3)).await;
     assert!(!node.is_member(LEADER));
     let vote = Vote::new_committed(TERM, LEADER);
-    let transfer: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, farewell.leader_commit);
+    let transfer: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, last_append.leader_commit);
     let hand_over = |from| wire::TransferLeaderRequest { envelope: envelope(from, &transfer) };
     let denied = removed.transfer_leader(hand_over(REMOVED)).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "only the leader may transfer leadership");

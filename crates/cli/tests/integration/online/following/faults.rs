@@ -120,7 +120,7 @@ async fn a_move_survives_restarts_and_closing_the_source_causes_no_isolation_fin
     ensure!(long.commit().await.is_err(), "the transaction outlived the switch");
 
     // Keep the source closed to clients for several rounds of isolation probes and health checks. These checks must
-    // not report the closed source as a problem.
+    // not report the fenced source database as a problem.
     tokio::time::sleep(Duration::from_secs(6)).await;
     app.expect_sql(TENANT, CAN_CONNECT, "f").await?;
     let report = app.admin.json("isolation report --closed", 0)?;

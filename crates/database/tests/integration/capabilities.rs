@@ -36,7 +36,8 @@ async fn capabilities_are_measured_from_the_server(postgres: &Postgres) {
             let has = server.capabilities().has(capability);
             assert_eq!(has, expected.contains(&capability), "{capability} after {grant}");
         }
-        // PostgreSQL accepts the settings that these capabilities add to sessions and transactions.
+        // Reeve sends extra settings when the account has certain capabilities. Run any transaction, to check that
+        // PostgreSQL accepts those settings.
         let statements = ["CREATE ROLE passing PASSWORD 'x'", "DROP ROLE passing"].map(str::to_owned);
         server.in_one_transaction("postgres", &statements).await.unwrap();
     }

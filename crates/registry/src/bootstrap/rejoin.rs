@@ -308,7 +308,7 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // If this rejoin was interrupted, keep its token and request so that they are sent again. The cluster may
-        // have already accepted the token, and would then refuse it with a different request.
+        // have accepted the token already. It accepts a used token only if the request is the same as before.
         let is_request = !is_new && (name == TOKEN || join::REQUEST.contains(&name.as_str()));
         let is_kept = name == NOTE || name == Consensus::LOCK || name.starts_with(QUARANTINE) || is_request;
         if is_kept {

@@ -102,11 +102,11 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
 
     a_running_agent_follows_pushes(&home)?;
     international_domains_resolve_in_both_forms(&home)?;
-    builtin_examples_are_agent_folders(&home)?;
+    a_tenant_can_use_the_built_in_example_schema(&home)?;
     psql_ignores_variables_that_would_redirect_it(&home)?;
     psql_keeps_its_input_signals_and_exit_code(&home)?;
     urls_verify_the_server(&home)?;
-    rotation_waits_for_neither_psql_nor_a_url(&home)?;
+    an_open_psql_session_or_a_printed_url_does_not_delay_a_rotation(&home)?;
     an_admin_is_told_how_to_get_an_identity(&home)?;
 
     drop(dev);
@@ -156,7 +156,7 @@ fn international_domains_resolve_in_both_forms(home: &Home) -> Result<()> {
     Ok(())
 }
 
-fn builtin_examples_are_agent_folders(home: &Home) -> Result<()> {
+fn a_tenant_can_use_the_built_in_example_schema(home: &Home) -> Result<()> {
     home.ok("tenant create hospital --region vn --channel ehr")?;
     ensure!(home.ok("psql hospital -- -Atc 'SELECT count(*) FROM patient'")? == "0");
     Ok(())
@@ -246,7 +246,7 @@ fn urls_verify_the_server(home: &Home) -> Result<()> {
     Ok(())
 }
 
-fn rotation_waits_for_neither_psql_nor_a_url(home: &Home) -> Result<()> {
+fn an_open_psql_session_or_a_printed_url_does_not_delay_a_rotation(home: &Home) -> Result<()> {
     let before = home.ok("url cho-ray")?;
     let session = Terminal::run(120, &mut home.command("psql cho-ray")?)?;
     session.wait_for("=> ")?;

@@ -44,6 +44,7 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
 /// would block writes for the whole dump, and only then fail at the load.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
+    // Despite its name, `task.online` is also set for an offline move that was started with options.
     state.cluster.version >= RELEASE_0_3
         && task.online.is_some()
         && !task.accept_differences.allows_rows()

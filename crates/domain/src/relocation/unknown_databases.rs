@@ -25,6 +25,8 @@ use crate::values::Name;
 
 /// The maximum number of ids in each set of a [`Listed`]. A group has far fewer tenants.
 pub const LISTED_MAX: usize = 20_000;
+/// How many of the newest deletions a recovery considers, even if they are older than the WAL archive.
+const DELETED_MAX: usize = 20_000;
 /// How long an unknown database stays in the alert if only a recovery has reported it. A database cannot be dropped
 /// from a WAL archive, so without this limit the alert about an unwanted database would never end.
 const ALERT_MS: u64 = 30 * DAY_MS;
@@ -100,13 +102,17 @@ fn is_known(state: &State, lost: &Name, id: &TenantId, end: Stamp) -> bool {
 /// The tenants that the registry can account for. Their databases may be dropped from a restored server, except for
 /// the databases that the recovery adopts.
 pub fn known<'a>(state: &'a State, archive: &ArchiveRef) -> Vec<&'a TenantId> {
-    // Leave out the tenants that were deleted before the archive begins, because there may be very many.
     let first = wal_archive::find(state, archive).and_then(|found| found.ranges().first());
     let begins = first.map_or(Stamp(0), |range| range.from);
     // An archive may extend past its last report by up to `REFRESH_MS`.
     let last = wal_archive::find(state, archive).and_then(|found| found.ranges().last());
     let end = last.map_or(Stamp(0), |range| range.until.plus_millis(REFRESH_MS));
-    let deleted = state.tombstones.iter().filter(|(_, at)| **at >= begins).map(|(id, _)| id);
+    // An archive can hold a tenant that was deleted before the archive begins, because a server that was reverted to a
+    // snapshot has that tenant's database again. There may be very many such deletions, so include only the newest.
+    let mut times: Vec<Stamp> = state.tombstones.values().copied().collect();
+    times.sort_unstable();
+    let since = times.iter().rev().nth(DELETED_MAX).map_or(Stamp(0), |at| begins.min(*at));
+    let deleted = state.tombstones.iter().filter(|(_, at)| **at >= since).map(|(id, _)| id);
     deleted.chain(state.tenants.keys().filter(|id| is_known(state, &archive.group, id, end))).collect()
 }
 

@@ -100,6 +100,19 @@ fn start_reclaim_as(world: &mut TestCluster, number: u64, slug: &str) -> Result<
 }
 
 #[test]
+fn a_tenant_that_was_deleted_before_the_archive_begins_is_known() {
+    let mut world = restored();
+    world.enrol("vn-3", "vn");
+    world.up("vn-3", true);
+    let archived = report(&world, "vn-3", &[(world.now, world.now)]);
+    send(&mut world, archived);
+    world.state.tombstones.insert(tenant(LATE), Stamp(0));
+    let archive = &world.state.wal_archives[&name("vn-3")][0];
+    assert!(archive.ranges()[0].from > Stamp(0));
+    assert!(unknown_databases::known(&world.state, &archive.at).contains(&&tenant(LATE)));
+}
+
+#[test]
 fn an_unknown_database_raises_an_alert_until_it_is_reclaimed() {
     for (method, place, first_step) in
         [(Method::Server, "vn-2", Goal::AdoptDatabase), (Method::Archive, "vn-1", Goal::CreateRoles)]

@@ -134,12 +134,17 @@ impl Sources {
         Ok(&self.repository)
     }
 
-    /// The warning for a recovery that used the copy because the original's base backups are damaged.
+    /// The warning for a recovery that used the copy. Replay is checked only against the copy's own last segment, so
+    /// a copy that lags behind the original causes no error.
     pub(super) fn warning(&self) -> Option<String> {
-        let damage = self.first_error.as_ref().filter(|error| error.code() == BASE_DAMAGED);
-        damage.map(|_| {
-            "the store's base backups for that time are damaged, so the store's copy was used; the copy's WAL may end a little earlier".to_owned()
-        })
+        let code = self.first_error.as_ref()?.code();
+        let cause = match code == BASE_DAMAGED {
+            true => "the store's base backups for that time are damaged".to_owned(),
+            false => format!("the recovery from the store failed with {code}"),
+        };
+        Some(format!(
+            "{cause}, so the store's copy was used; whether the copy has the newest commits was not checked"
+        ))
     }
 
     /// Switches to the copy, if a copy exists and the error came from the store. The copy's WAL may end a little
@@ -298,6 +303,17 @@ mod tests {
             ],
         };
         assert_eq!(plan(&["1F"], &files, &present), expected);
+    }
+
+    #[test]
+    fn every_fallback_to_the_copy_gives_a_warning() {
+        for code in STORE_FAULTS {
+            let repository = WalRepository { copy: Some(Default::default()), ..WalRepository::default() };
+            let mut sources = Sources::new(repository);
+            assert_eq!(sources.warning(), None);
+            sources.fall_back(Error::permanent(code, "the store failed")).unwrap();
+            assert!(sources.warning().unwrap().contains("the store's copy was used"), "{code}");
+        }
     }
 
     #[test]

@@ -71,7 +71,8 @@ pub(super) const CODES: &[Row] = &[
         "`reeve group recover` uses the tenant's last backup instead, if there is one and no --time was given. \
          Otherwise first look for a kept database with the tenant's id, in `reeve status` and in \
          `reeve group progress GROUP`. `reeve tenant reclaim` brings such a database back, but not after you have \
-         deleted the tenant. If there is no such database, delete the tenant with \
+         deleted the tenant. If the group was resumed with --from-here, its former archive may hold the tenant: run \
+         `reeve restore TENANT --time TIME --as SLUG`. If you find no database, delete the tenant with \
          `reeve tenant delete --no-backup`, and create it again.",
     ),
     (

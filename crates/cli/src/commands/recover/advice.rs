@@ -9,7 +9,7 @@ use reeve_domain::cluster::registry_restore::forecast::{
     Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
 };
 use reeve_domain::cluster::registry_restore::found_store::Note;
-use reeve_domain::relocation::evacuation::WAL_MISSING;
+use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_domain::tenant::Status;
 use serde::Serialize;
 
@@ -83,6 +83,10 @@ impl Facts<'_> {
             (_, _, Expected::OtherStore(store)) => (
                 Outcome::failed(format!("its newest data is in the store {store}")),
                 format!("make that store reachable, then run: {retry}"),
+            ),
+            (Some(known), _, Expected::Unfinished(Status::Provisioning)) if known.reason == NOT_IN_ARCHIVE => (
+                known.clone(),
+                format!("reeve tenant reclaim {} {slug}\nor, if the reclaim finds no database: {give_up}", tenant.id),
             ),
             (_, _, Expected::Unfinished(Status::Provisioning)) => (
                 Outcome::failed(
@@ -163,6 +167,14 @@ impl Facts<'_> {
                 format!("accept definitions that differ: {}", alone("--accept-differences")),
                 format!("accept rows that differ too: {}", alone("--accept-row-differences")),
             ],
+            (None, NOT_IN_ARCHIVE) => vec![
+                format!("see `reeve explain {NOT_IN_ARCHIVE}`"),
+                format!(
+                    "if the group was resumed with --from-here, use its former archive: reeve restore {} --time TIME \
+                     --as NEW_SLUG",
+                    tenant.slug
+                ),
+            ],
             (None, "") => vec!["fix the cause, and repeat `reeve recover`".to_owned()],
             (None, code) => vec![format!("see `reeve explain {code}`, and repeat `reeve recover`")],
         };
@@ -176,7 +188,8 @@ impl Facts<'_> {
         let forecast = self.forecast;
         let mut notes = vec![Note::new(
             format!(
-                "changes to the registry after {} are lost, such as enrollments, revocations, new domains and holds",
+                "changes to the registry after {} are lost, such as enrollments, revocations, suspensions, \
+                 new domains and holds",
                 to_the_second(&forecast.saved.rfc3339())
             ),
             format!("repeat those changes; see \"After the recovery\" in {GUIDE}"),
@@ -192,6 +205,13 @@ impl Facts<'_> {
                 )),
                 _ => {}
             }
+        }
+        if forecast.groups.iter().any(|group| self.obstacle(group).is_none() && !group.tenants.is_empty()) {
+            notes.push(Note::new(
+                "replaced databases are not recovered, so `reeve restore undo` cannot undo a restore from before the \
+                 loss",
+                "",
+            ));
         }
         let lost = forecast.groups.iter().filter(|group| self.obstacle(group).is_none());
         let agents = lost.flat_map(|group| &group.agents);

@@ -286,6 +286,17 @@ mod tests {
     }
 
     #[test]
+    fn the_advice_for_a_tenant_that_is_not_in_the_archive_names_a_way_out() {
+        for (source, expected) in [
+            (Expected::Unfinished(Status::Provisioning), "reeve tenant delete tu-du --no-backup"),
+            (Expected::Archive(Stamp(60_000)), "reeve restore tu-du --time TIME --as NEW_SLUG"),
+        ] {
+            let rows = rows(&[(2, "tu-du", source)], &[("NOT_IN_ARCHIVE", "no database")]);
+            assert!(rows[0].1.contains(expected), "{rows:?}");
+        }
+    }
+
+    #[test]
     fn a_dry_run_predicts_no_recovery_for_a_deleted_tenant_or_after_a_wal_gap() {
         let gap = Expected::ArchiveWithGap("000000010000000000000007".to_owned());
         let rows = rows(&[(1, "cho-ray", Expected::Deleted { is_erased: true }), (2, "tu-du", gap)], &[]);

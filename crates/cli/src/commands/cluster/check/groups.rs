@@ -36,6 +36,11 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         [only] if only.state == "down" => {
             (Level::Warning, "no_primary", "has no primary: its only member is down".to_owned())
         }
+        [only] if only.state == "closed" => (
+            Level::Warning,
+            "no_primary",
+            "has no open primary: its only member went back in time".to_owned(),
+        ),
         [only] if only.state == "unknown" && only.silent => (
             Level::Warning,
             "no_primary",

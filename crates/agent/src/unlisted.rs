@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_database::isolation::{AllowedObjects, found};
+use reeve_database::provision::slugs;
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
 use reeve_domain::backup::UNLISTED_QUERY_MAX;
-use reeve_domain::machine::frozen_text::ORPHANED_DATABASE;
+use reeve_domain::machine::frozen_text::{FORMER_SLUG, ORPHANED_DATABASE};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_proto::v1::{GetAdmissionRequest, GetAdmissionResponse};
 use tracing::debug;
@@ -107,6 +108,22 @@ impl UnlistedCheck {
         };
         Ok(self.unknown.iter().map(finding).collect())
     }
+}
+
+/// Adds the recorded slug to each finding about a tenant's orphaned database.
+pub(crate) async fn add_slugs(server: &Server, findings: &mut [ObservedFinding]) -> Result<(), Error> {
+    if !findings.iter().any(|finding| finding.subject.starts_with(ORPHANED_DATABASE)) {
+        return Ok(());
+    }
+    let mut session = server.control("postgres").await?;
+    let recorded = slugs::all(&mut session).await?;
+    for finding in findings {
+        let name = finding.subject.strip_prefix(ORPHANED_DATABASE);
+        if let Some(slug) = name.and_then(|name| recorded.get(name)) {
+            finding.detail = format!("{FORMER_SLUG}{slug}");
+        }
+    }
+    Ok(())
 }
 
 async fn replaced(server: &Server, tenants: &BTreeSet<TenantId>) -> Result<Vec<String>, Error> {

@@ -86,6 +86,7 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
         connection_limit: tenant.connections_max,
+        slug: tenant.slug.to_string(),
         allowlist_cidrs: tenant.allowlist.iter().map(ToString::to_string).collect(),
         schema_channel: tenant.schema.channel.to_string(),
         schema_version: versions::for_onboarding(state, tenant),

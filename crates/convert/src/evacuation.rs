@@ -6,6 +6,7 @@ use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::machine::stored_text;
 use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
+use reeve_domain::relocation::former_slugs;
 use reeve_domain::relocation::online::{self, plan};
 use reeve_domain::relocation::unknown_databases;
 use reeve_domain::relocation::upgrade::Check;
@@ -68,7 +69,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
                 v1::EvacuatedTenant {
                     obstacles,
                     expected_offline_pause_ms,
-                    ..tenant(from, index, entry, warnings(entry))
+                    ..tenant(state, from, index, entry, warnings(entry))
                 }
             })
             .collect(),
@@ -86,7 +87,11 @@ fn unknown(state: &State, from: &Evacuation) -> Vec<v1::UnknownDatabase> {
     all.filter(|(id, _)| !state.tombstones.contains_key(*id))
         .map(|(id, kept_on)| {
             let elsewhere = unknown_databases::tenant_in_use(state, id);
+            let former = former_slugs::of(state, id);
             v1::UnknownDatabase {
+                former_slug_taken: (state.tenants.values())
+                    .any(|other| other.id != *id && Some(&other.slug) == former.as_ref()),
+                former_slug: former.map(|slug| slug.to_string()).unwrap_or_default(),
                 name: id.to_string(),
                 group: kept_on.as_ref().map(ToString::to_string).unwrap_or_default(),
                 slug: elsewhere.map(|tenant| tenant.slug.to_string()).unwrap_or_default(),
@@ -126,14 +131,26 @@ fn check(from: &Check) -> v1::evacuation::Check {
     v1::evacuation::Check { name: from.name.clone(), warning: from.is_warning, detail: from.detail.clone() }
 }
 
-fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<String>) -> v1::EvacuatedTenant {
+fn tenant(
+    registry: &State,
+    evacuation: &Evacuation,
+    index: usize,
+    from: &Entry,
+    warnings: Vec<String>,
+) -> v1::EvacuatedTenant {
     let (state, reason, error) = match (&from.progress, &evacuation.stopped) {
         (Progress::Waiting, Some(why)) => (WireState::Skipped, "", why.clone()),
         (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
         (Progress::Running, _) => (WireState::Running, "", String::new()),
         (Progress::Done, _) => (WireState::Done, "", String::new()),
         (Progress::Deleted { is_erased: false }, _) => {
-            let next = format!("`reeve tenant undelete {}` restores its last backup", from.tenant);
+            let next = former_slugs::reclaim_advice(registry, &from.slug).unwrap_or_else(|| {
+                let undelete = format!("`reeve tenant undelete {}` restores its last backup", from.tenant);
+                match former_slugs::unrecorded_warning(registry, &from.slug) {
+                    Some(warning) => format!("{undelete}; {warning}"),
+                    None => undelete,
+                }
+            });
             (
                 WireState::Deleted,
                 marker::DELETED,

@@ -17,6 +17,7 @@ use reeve_domain::relocation::whole_server::{self, ServerRestore};
 use reeve_domain::schema::migration::trial::Trial;
 use reeve_domain::tenant::erasure;
 use reeve_domain::tenant::maintenance::task::INVALID_INDEXES_MAX;
+use reeve_domain::values::Slug;
 use reeve_domain::{Operation, Stamp, State, TenantId};
 
 use crate::text::plain;
@@ -362,6 +363,10 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 data_time: Stamp(micros.unsigned_abs() / 1_000),
                 databases: tenant_ids("archive_listed.databases", &listed.databases)?,
                 leftovers: tenant_ids("archive_listed.leftovers", &listed.leftovers)?,
+                // Skip an empty or invalid slug, because a recovery works without the slugs.
+                slugs: (listed.databases.iter().zip(&listed.slugs))
+                    .filter_map(|(id, slug)| Some((TenantId::parse(id).ok()?, Slug::parse(slug).ok()?)))
+                    .collect(),
             })
         }
         v1::step_report::Result::InvalidIndexes(invalid) => {

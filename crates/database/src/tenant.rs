@@ -11,6 +11,8 @@ use crate::identifiers::RoleSuffix;
 #[derive(Clone, Debug)]
 pub struct TenantSpec {
     pub id: TenantId,
+    /// Empty if the registry did not send the slug.
+    pub slug: String,
     pub connection_limit: u32,
     pub allowlist: Vec<Cidr>,
     pub channel: String,

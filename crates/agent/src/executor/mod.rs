@@ -627,6 +627,7 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
     let allowlist = wire.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect::<Result<Vec<_>, _>>();
     Ok(TenantSpec {
         id,
+        slug: wire.slug.clone(),
         connection_limit: wire.connection_limit,
         allowlist: allowlist.map_err(|e| StepFailure::failed("BAD_ORDER", e))?,
         channel: wire.schema_channel.clone(),
@@ -643,6 +644,7 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
 fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
     TenantSpec {
         id: tenant.clone(),
+        slug: String::new(),
         connection_limit: 0,
         allowlist: Vec::new(),
         channel: String::new(),

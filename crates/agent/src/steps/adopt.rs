@@ -93,6 +93,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
     hosting.server().in_one_transaction("postgres", &[enable]).await?;
+    roles::record_slug(context).await;
     let summary = format!(
         "the restored database is at schema version {}; only the current password works",
         loaded.schema_version

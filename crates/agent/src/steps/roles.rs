@@ -1,11 +1,12 @@
 //! Creates and drops the tenant's roles, and records which of them may log in.
 
 use reeve_database::Error;
-use reeve_database::provision::{self, tenant_roles};
+use reeve_database::provision::{self, slugs, tenant_roles};
 use reeve_database::scram::verifier;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
+use tracing::warn;
 
 use super::{Context, deletion_marker};
 use crate::credentials::{CredentialSelector, CredentialSource};
@@ -14,7 +15,7 @@ use crate::credentials::{CredentialSelector, CredentialSource};
 /// recovery may begin.
 pub(super) async fn check_and_create(context: &Context<'_>) -> StepResult {
     let Some(Input::CreateRoles(order)) = context.input else {
-        return create(context).await;
+        return create_and_record(context).await;
     };
     if has_kept_database(context).await? {
         let why = format!(
@@ -25,7 +26,25 @@ pub(super) async fn check_and_create(context: &Context<'_>) -> StepResult {
         return Err(Error::permanent("DATABASE_EXISTS", why));
     }
     let warnings = deletion_marker::check(context, order.deletion.as_ref()).await?;
-    Ok(create(context).await?.with_warnings(&warnings))
+    Ok(create_and_record(context).await?.with_warnings(&warnings))
+}
+
+async fn create_and_record(context: &Context<'_>) -> StepResult {
+    let outcome = create(context).await?;
+    record_slug(context).await;
+    Ok(outcome)
+}
+
+/// Records the tenant's slug, except on an external server. A failure does not fail the step, because the tenant works
+/// without the record.
+pub(super) async fn record_slug(context: &Context<'_>) {
+    let (hosting, tenant) = (context.hosting, context.tenant);
+    if hosting.own().is_none() || tenant.slug.is_empty() {
+        return;
+    }
+    if let Err(error) = slugs::record(hosting.server(), &tenant.id, &tenant.slug).await {
+        warn!(%error, tenant = %tenant.id, "cannot record the tenant's slug");
+    }
 }
 
 pub(super) async fn undo_create(context: &Context<'_>) -> StepResult {
@@ -65,7 +84,13 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     hosting.desired_logins().revoke_all(&tenant.id)?;
-    Ok(match tenant_roles::remove(hosting.server(), &tenant.id).await? {
+    let dropped = tenant_roles::remove(hosting.server(), &tenant.id).await?;
+    if hosting.own().is_some()
+        && let Err(error) = slugs::remove(hosting.server(), &tenant.id).await
+    {
+        warn!(%error, tenant = %tenant.id, "cannot remove the record of the tenant's slug");
+    }
+    Ok(match dropped {
         0 => Outcome::AlreadyTrue(Proof::of("roles: none exist")),
         count => Outcome::Done(Proof::of(format!("roles: {count} dropped"))),
     })

@@ -4,6 +4,7 @@ pub mod database_settings;
 pub mod grants;
 pub mod large_objects;
 mod locale;
+pub mod slugs;
 pub mod tenant_roles;
 
 use reeve_domain::TenantId;

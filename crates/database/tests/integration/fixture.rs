@@ -235,6 +235,7 @@ pub async fn refusal(session: &mut PgConnection, sql: &str) -> String {
 pub fn spec(id: TenantId) -> TenantSpec {
     TenantSpec {
         id,
+        slug: String::new(),
         connection_limit: 5,
         allowlist: Vec::new(),
         channel: "test".to_owned(),

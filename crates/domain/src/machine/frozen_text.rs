@@ -23,6 +23,8 @@ pub const LEAKED_ROTATION: &str = "clients: leaked, nobody is waited for";
 pub const ORPHANED: &str = "nobody's ";
 /// The start of the subject of such a database. The database's name follows.
 pub const ORPHANED_DATABASE: &str = "nobody's database ";
+/// The start of the detail of a finding about such a database. The slug that the database had follows.
+pub const FORMER_SLUG: &str = "was ";
 /// The start of the subject of a replication slot. The slot's name follows.
 pub const SLOT: &str = "replication slot ";
 /// Separates the name of a logical slot from the name of its database.
@@ -90,6 +92,7 @@ mod tests {
             (LEAKED_ROTATION, "clients: leaked, nobody is waited for"),
             (ORPHANED, "nobody's "),
             (ORPHANED_DATABASE, "nobody's database "),
+            (FORMER_SLUG, "was "),
             (SLOT, "replication slot "),
             (IN_DATABASE, ": in database "),
             (PUBLICATION, "publication "),

@@ -6,6 +6,7 @@
 //! `online::other_operations` to check what is allowed during a tenant's online move.
 
 pub mod evacuation;
+pub mod former_slugs;
 pub mod list_archive;
 pub mod move_back;
 pub mod move_tenant;

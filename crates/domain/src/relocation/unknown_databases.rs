@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evacuation::{self, Evacuation, Plan};
-use super::move_tenant;
+use super::{former_slugs, move_tenant};
 use crate::backup::DAY_MS;
 use crate::backup::deleted::marker;
 use crate::backup::restore::{Purpose, Restore, interrupted, onboarding, window};
@@ -21,7 +21,7 @@ use crate::machine::operation::Task;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::tenant::isolation::Finding;
-use crate::values::Name;
+use crate::values::{Name, Slug};
 
 /// The maximum number of ids in each set of a [`Listed`]. A group has far fewer tenants.
 pub const LISTED_MAX: usize = 20_000;
@@ -41,6 +41,9 @@ pub struct Listed {
     /// The tenants that have no database, but still have a role or a replaced database. A move leaves a replaced
     /// database behind, and a manual `DROP DATABASE` leaves the roles. A deletion leaves neither.
     pub leftovers: BTreeSet<TenantId>,
+    /// The slugs that the server has recorded for `databases`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub slugs: BTreeMap<TenantId, Slug>,
 }
 
 /// How a lost group's WAL archive differs from the registry.
@@ -54,6 +57,9 @@ pub struct Listing {
     pub unknown: BTreeMap<TenantId, Option<Name>>,
     /// The registry's tenants that the archive shows as deleted.
     pub dropped: BTreeSet<TenantId>,
+    /// The recorded slugs of the unknown databases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub slugs: BTreeMap<TenantId, Slug>,
 }
 
 /// Whether recoveries compare the registry with the backup store. This is needed only if the registry was restored,
@@ -129,6 +135,7 @@ pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
         let is_reclaimed = state.tenant(id).is_ok_and(|tenant| tenant.created > listed.data_time);
         if !is_reclaimed && !is_known(state, lost, id, listed.data_time) {
             listing.unknown.entry(id.clone()).or_default();
+            listing.slugs.extend(listed.slugs.get(id).map(|slug| (id.clone(), slug.clone())));
         }
     }
     // A database is also absent from an archive that ends before the database was created.
@@ -163,6 +170,7 @@ pub(crate) fn remove(state: &mut State, id: &TenantId) {
         let evacuation = state.evacuations.get_mut(&lost).map(Arc::make_mut);
         if let Some(listing) = evacuation.and_then(|evacuation| evacuation.listing.as_mut()) {
             listing.unknown.remove(id);
+            listing.slugs.remove(id);
         }
     }
 }
@@ -194,7 +202,7 @@ fn listed(state: &State) -> impl Iterator<Item = InListing<'_>> {
 }
 
 /// The findings, open or closed, that report a tenant's database on a server where it does not belong.
-fn orphans(state: &State) -> impl Iterator<Item = (&TenantId, &Finding)> {
+pub(super) fn orphans(state: &State) -> impl Iterator<Item = (&TenantId, &Finding)> {
     state.findings.values().filter_map(|finding| {
         let id = finding.tenant.as_ref()?;
         (finding.subject.strip_prefix(ORPHANED_DATABASE) == Some(id.as_str())).then_some((id, finding))
@@ -284,7 +292,15 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> 
                     tenant.placement.group
                 )
             }
-            None => format!("`reeve tenant reclaim {id} SLUG` makes it a tenant again"),
+            None => {
+                // A stored alert must hold no slug, so name the command that shows the slug.
+                let slug = match (former_slugs::of(state, id), archived_by(state, id)) {
+                    (None, _) => "slug not recorded".to_owned(),
+                    (Some(_), Some(lost)) => format!("`reeve group progress {lost}` shows its slug"),
+                    (Some(_), None) => "`reeve isolation report -o wide` shows its slug".to_owned(),
+                };
+                format!("`reeve tenant reclaim {id} SLUG` makes it a tenant again ({slug})")
+            }
         };
         if is_unknown_on(state, group, id) || state.tenant(id).is_ok_and(|tenant| !tenant.has_database()) {
             details.entry(group).or_default().push(detail);

@@ -1,14 +1,17 @@
 //! Lists the tenants' databases on a server that was replayed from a WAL archive. The registry compares the list with
 //! its own tenants.
 
+use std::collections::BTreeMap;
+
 use reeve_convert::time::from_micros;
 use reeve_database::progress::Progress;
-use reeve_database::provision::CANARY;
+use reeve_database::provision::{CANARY, slugs};
 use reeve_database::server::connect;
 use reeve_database::tenant::shadow_id;
 use reeve_database::{Error, Server};
 use reeve_proto::v1::{ArchiveListed, PointInTime, step_report};
 use sqlx::Connection;
+use tracing::warn;
 
 use super::Pitr;
 use crate::outcome::{Outcome, Proof, StepResult};
@@ -27,6 +30,8 @@ pub(super) struct Tenants {
     /// The tenants that have no main database, but still have roles or other databases, such as one that a restore
     /// replaced.
     pub leftovers: Vec<String>,
+    /// The recorded slugs of `databases`, by tenant id.
+    pub slugs: BTreeMap<String, String>,
 }
 
 impl Pitr {
@@ -47,8 +52,14 @@ impl Tenants {
         let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
         let query = sqlx::query_as(TENANTS).bind(shadow_id().to_string());
         let found: Vec<(String, bool)> = query.fetch_all(&mut session).await?;
+        let mut tenants = Tenants::from_rows(found);
+        match slugs::all(&mut session).await {
+            Ok(recorded) => tenants.slugs = recorded,
+            Err(error) => warn!(%error, "cannot read the tenants' slugs"),
+        }
+        tenants.slugs.retain(|id, _| tenants.databases.contains(id));
         session.close().await?;
-        Ok(Tenants::from_rows(found))
+        Ok(tenants)
     }
 
     fn from_rows(rows: Vec<(String, bool)>) -> Tenants {
@@ -63,25 +74,37 @@ impl Tenants {
     }
 
     /// Formats the list so that it can be saved in a file. The first line is the format version, followed by one line
-    /// per tenant.
+    /// per tenant and one line per slug.
     pub(super) fn to_text(&self) -> String {
         let databases = self.databases.iter().map(|id| format!("database {id}\n"));
         let leftovers = self.leftovers.iter().map(|id| format!("leftover {id}\n"));
-        std::iter::once("1\n".to_owned()).chain(databases).chain(leftovers).collect()
+        let slugs = self.slugs.iter().map(|(id, slug)| format!("slug {id} {slug}\n"));
+        std::iter::once("1\n".to_owned()).chain(databases).chain(leftovers).chain(slugs).collect()
     }
 
     pub(super) fn from_text(text: &str) -> Option<Tenants> {
-        let row = |line: &str| line.split_once(' ').map(|(kind, id)| (id.to_owned(), kind == "database"));
-        let rows: Option<Vec<(String, bool)>> = text.strip_prefix("1\n")?.lines().map(row).collect();
-        rows.map(Tenants::from_rows)
+        let mut tenants = Tenants::default();
+        for line in text.strip_prefix("1\n")?.lines() {
+            match line.split_once(' ')? {
+                ("database", id) => tenants.databases.push(id.to_owned()),
+                ("slug", rest) => {
+                    let (id, slug) = rest.split_once(' ')?;
+                    tenants.slugs.insert(id.to_owned(), slug.to_owned());
+                }
+                (_, id) => tenants.leftovers.push(id.to_owned()),
+            }
+        }
+        Some(tenants)
     }
 
     /// `micros` is the time that replay reached.
     pub(super) fn into_result(self, micros: i64) -> step_report::Result {
+        let slugs = self.databases.iter().map(|id| self.slugs.get(id).cloned().unwrap_or_default()).collect();
         step_report::Result::ArchiveListed(ArchiveListed {
             data_time: Some(from_micros(micros)),
             databases: self.databases,
             leftovers: self.leftovers,
+            slugs,
         })
     }
 }
@@ -92,8 +115,9 @@ mod tests {
 
     #[test]
     fn a_saved_list_is_read_back_and_an_unknown_format_version_is_rejected() {
-        let tenants = Tenants::from_rows(vec![("t_1".to_owned(), true), ("t_2".to_owned(), false)]);
-        assert_eq!(tenants.to_text(), "1\ndatabase t_1\nleftover t_2\n");
+        let mut tenants = Tenants::from_rows(vec![("t_1".to_owned(), true), ("t_2".to_owned(), false)]);
+        tenants.slugs.insert("t_1".to_owned(), "hue".to_owned());
+        assert_eq!(tenants.to_text(), "1\ndatabase t_1\nleftover t_2\nslug t_1 hue\n");
         assert_eq!(Tenants::from_text(&tenants.to_text()), Some(tenants));
         assert_eq!(Tenants::from_text("2\ndatabase t_1\n"), None);
     }

@@ -244,7 +244,11 @@ mod tests {
     #[test]
     fn an_unknown_database_is_kept_only_if_keeps_unknown_is_set() {
         let ids = |all: &[&str]| -> Vec<String> { all.iter().map(|id| (*id).to_owned()).collect() };
-        let found = Tenants { databases: ids(&["recovered", "deleted", "new"]), leftovers: ids(&["moved"]) };
+        let found = Tenants {
+            databases: ids(&["recovered", "deleted", "new"]),
+            leftovers: ids(&["moved"]),
+            ..Tenants::default()
+        };
         let mut order = RestoreServer {
             tenant_ids: ids(&["recovered"]),
             known_tenant_ids: ids(&["recovered", "deleted"]),

@@ -45,6 +45,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ("group", EMPTY_OR_NOT),
             ("accept_differences", ANY),
             ("accept_row_differences", ANY),
+            ("rename", ANY),
         ],
     ));
     specs.push(RpcSpec {

@@ -217,6 +217,11 @@ impl IsolationChecker {
                 omitted.retain(|name| !self.plan.allowed.databases.contains(name));
             }
             found.extend(schedule.unlisted.check_omitted(server, api, &omitted).await?);
+            if self.hosting.own().is_some()
+                && let Err(error) = crate::unlisted::add_slugs(server, &mut found).await
+            {
+                warn!(%error, "cannot read the slugs of orphaned databases");
+            }
         }
         for tenant in schedule.round_robin.next(&idle, self.plan.databases_of(known.len())) {
             match check_database(&self.hosting, &self.plan.allowed, &tenant, tenant.as_str()).await {

@@ -74,6 +74,8 @@ pub(super) async fn recover(
     // unknown may belong to a tenant that a later recovery has restored.
     for recovery in &mut evacuations {
         *recovery = evacuation::get(admin, &recovery.group).await?;
+        // The advice for a deleted tenant depends on the unknown databases of all groups.
+        record(machine, progress, recovery)?;
     }
     // An operator may have completed a stuck operation with `reeve op retry`.
     for outcome in progress.outcomes.values_mut().filter(|outcome| outcome.state == State::Stuck) {

@@ -42,6 +42,9 @@ pub struct Reclaim {
     /// If that group is lost, the database is restored from the group's WAL archive.
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
+    /// Allow a slug that differs from the slug that the database had
+    #[arg(long)]
+    rename: bool,
     #[command(flatten)]
     differences: DifferencesArgs,
     #[command(flatten)]
@@ -71,6 +74,7 @@ pub async fn run(args: Reclaim, session: &Session) -> Result<(), Failure> {
         allowlist_cidrs: args.allow,
         locale: args.locale.unwrap_or_default(),
         group: args.group.unwrap_or_default(),
+        rename: args.rename,
         validate_only: args.trial.dry_run,
         accept_differences: args.differences.accepts_any(),
         accept_row_differences: args.differences.accept_row_differences,
@@ -82,6 +86,11 @@ pub async fn run(args: Reclaim, session: &Session) -> Result<(), Failure> {
             .fix("`reeve status` names the unknown databases; if you know the database's group, add --group"),
         _ => failure,
     })?;
-    let would = format!("{} would become tenant {}", args.database, args.slug);
-    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
+    let response = response.into_inner();
+    let was = match response.former_slug.as_str() {
+        "" => "slug not recorded".to_owned(),
+        slug => format!("was {slug}"),
+    };
+    let would = format!("{} ({was}) would become tenant {}", args.database, args.slug);
+    finish(session, would, response.operation, args.trial, &args.wait).await
 }

@@ -44,7 +44,7 @@ async fn recovers(flags: &str, kept_in: &str) -> Result<()> {
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
 
     let recover = format!("group recover {GROUP} --to {TARGET} --confirm {GROUP}{flags}");
-    let named = format!("{late} {kept_in}");
+    let named = format!("{late} {kept_in} was late");
     app.expect(&recover, 0, &["hue yes", "deleted no", "erased no", &named])?;
     app.expect("tenant get deleted", 3, &[])?;
     app.expect("tenant get erased", 3, &[])?;
@@ -80,6 +80,8 @@ async fn an_unknown_database_raises_an_alert_and_survives_a_failed_reclaim() -> 
          AND options IS NULL AND rolname = '{late}_a' AND rolcanlogin"
     );
     ensure!(app.as_superuser("postgres", &is_open).await? == "t");
+
+    app.expect(&format!("{command} other --channel app --dry-run"), 2, &["was late", "--rename"])?;
 
     // Make the first reclaim fail. A reclaim checks the tenant's roles before it activates the tenant, and refuses a
     // role that has CREATEDB.

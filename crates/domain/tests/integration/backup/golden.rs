@@ -345,6 +345,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         data_time: Stamp(1_000),
         databases: [TenantId::from_random(1)].into(),
         leftovers: [TenantId::from_random(2)].into(),
+        slugs: [(TenantId::from_random(1), reeve_domain::values::Slug::parse("cho-ray").unwrap())].into(),
     }));
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([

@@ -13,7 +13,9 @@ use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status,
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::groups_in_use;
 use reeve_domain::relocation::evacuation::{Cancel, Method, NOT_IN_ARCHIVE, Plan, Recovery, Start};
+use reeve_domain::relocation::former_slugs;
 use reeve_domain::relocation::unknown_databases::{self, Listed};
+use reeve_domain::values::Slug;
 use reeve_domain::{Command, OperationId, Refusal, Revision, Stamp};
 
 use super::evacuation::{advance, current, finish, lost, recovery, start};
@@ -72,6 +74,7 @@ fn report_listing(world: &mut TestCluster, operation: &OperationId, databases: &
         data_time: Stamp(world.now),
         databases: databases.iter().copied().map(tenant).collect(),
         leftovers: leftovers.iter().copied().map(tenant).collect(),
+        slugs: [(tenant(LATE), Slug::parse("late").unwrap())].into(),
     };
     let result = Some(StepResult::ArchiveListed(listed));
     let report = Report { result, ..world.step_report(operation, Outcome::Done).unwrap() };
@@ -110,6 +113,25 @@ fn a_tenant_that_was_deleted_before_the_archive_begins_is_known() {
     let archive = &world.state.wal_archives[&name("vn-3")][0];
     assert!(archive.ranges()[0].from > Stamp(0));
     assert!(unknown_databases::known(&world.state, &archive.at).contains(&&tenant(LATE)));
+}
+
+#[test]
+fn a_recorded_slug_guards_a_reclaim_and_warns_an_undelete() {
+    let (late, other) = (Slug::parse("late").unwrap(), Slug::parse("other").unwrap());
+    let mut world = restored();
+    list(&mut world, Method::Server, &[1, 2, 8, LATE], &[]);
+    finish(&mut world);
+    for (number, slug, is_allowed) in [(LATE, &late, true), (LATE, &other, false), (8, &other, true)] {
+        assert_eq!(former_slugs::check_same(&world.state, &tenant(number), slug).is_ok(), is_allowed);
+    }
+    let warnings = former_slugs::undelete_warnings(&world.state, &late);
+    assert!(warnings[0].contains(&format!("reeve tenant reclaim {} late", tenant(LATE))), "{warnings:?}");
+    assert!(warnings[1].contains(&format!("slug not recorded: {})", tenant(8))), "{warnings:?}");
+    assert_eq!(former_slugs::reclaim_advice(&world.state, &other), None);
+
+    let operation = start_reclaim(&mut world, LATE).unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
+    assert_eq!(former_slugs::reclaim_advice(&world.state, &late), None);
 }
 
 #[test]

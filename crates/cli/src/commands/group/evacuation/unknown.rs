@@ -19,6 +19,8 @@ struct UnknownDatabase {
     database: String,
     /// The group that keeps the database. Empty if the database is only in the WAL archive.
     kept_on: String,
+    /// The slug that the database had. Empty if the slug is not recorded.
+    former_slug: String,
     next: String,
 }
 
@@ -27,9 +29,15 @@ impl UnknownDatabases {
         let one = |database: &v1::UnknownDatabase| UnknownDatabase {
             database: database.name.clone(),
             kept_on: database.group.clone(),
-            next: match database.slug.as_str() {
-                "" => format!("reeve tenant reclaim {} SLUG", database.name),
-                slug => {
+            former_slug: database.former_slug.clone(),
+            next: match (database.slug.as_str(), database.former_slug.as_str()) {
+                ("", "") => format!("reeve tenant reclaim {} SLUG", database.name),
+                ("", former) if database.former_slug_taken => format!(
+                    "it may be newer than tenant {former}: reeve tenant reclaim {} NEW_SLUG --rename",
+                    database.name
+                ),
+                ("", former) => format!("reeve tenant reclaim {} {former}", database.name),
+                (slug, _) => {
                     format!("it may be newer than tenant {slug}; read it with `reeve backup restore-server`")
                 }
             },
@@ -44,9 +52,13 @@ impl UnknownDatabases {
     pub(crate) fn add_to(&self, page: Page) -> Page {
         let row = |one: &UnknownDatabase| {
             let place = if one.kept_on.is_empty() { "the WAL archive" } else { one.kept_on.as_str() };
-            vec![one.database.clone(), place.to_owned(), one.next.clone()]
+            let was = match one.former_slug.as_str() {
+                "" => "slug not recorded".to_owned(),
+                slug => format!("was {slug}"),
+            };
+            vec![one.database.clone(), place.to_owned(), was, one.next.clone()]
         };
-        let head = [col("UNKNOWN DATABASE"), col("KEPT IN"), wrap("NEXT")];
+        let head = [col("UNKNOWN DATABASE"), col("KEPT IN"), col("TENANT"), wrap("NEXT")];
         match self.unknown_databases.is_empty() {
             true => page,
             false => page.and(table(head, self.unknown_databases.iter().map(row))),

@@ -47,6 +47,10 @@ pub async fn run(args: Undelete, session: &Session) -> Result<(), Failure> {
         ),
         _ => failure,
     })?;
+    let response = response.into_inner();
+    for warning in &response.warnings {
+        session.complain(&format!("warning: {warning}"));
+    }
     let would = format!("{tenant} would be undeleted");
-    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
+    finish(session, would, response.operation, args.trial, &args.wait).await
 }

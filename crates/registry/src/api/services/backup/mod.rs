@@ -23,8 +23,8 @@ use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
-use reeve_domain::relocation::move_back;
 use reeve_domain::relocation::online::switch;
+use reeve_domain::relocation::{former_slugs, move_back};
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId};
 use reeve_proto::v1;
@@ -385,13 +385,15 @@ impl BackupService for BackupHandler {
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
         let missing =
             || status::no_tenant(&format!("{} that was deleted and still has a backup", wire.tenant));
+        let slug = found.and_then(|id| deleted::slug_of(&state, id).ok());
+        let warnings = slug.map(|slug| former_slugs::undelete_warnings(&state, slug)).unwrap_or_default();
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
             identity: generate::identity(&self.ctx.node.authority)?,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         }));
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
-        Ok(Response::new(v1::UndeleteTenantResponse { operation }))
+        Ok(Response::new(v1::UndeleteTenantResponse { operation, warnings }))
     }
 
     async fn reclaim_tenant(

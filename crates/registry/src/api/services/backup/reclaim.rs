@@ -5,6 +5,7 @@ use reeve_domain::TenantId;
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::reclaim::{self, Reclaim};
+use reeve_domain::relocation::former_slugs;
 use reeve_domain::tenant::{ALLOWLIST_MAX, CLAIMS_MAX};
 use reeve_proto::v1;
 use tonic::Status;
@@ -39,6 +40,10 @@ pub(super) async fn start(
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let located = reclaim::locate(&state, &id, named.as_ref());
     let (group, home) = located.map_err(|refusal| convert::refusal(&refusal))?;
+    if !wire.rename {
+        former_slugs::check_same(&state, &id, &wanted.slug).map_err(|refusal| convert::refusal(&refusal))?;
+    }
+    let former_slug = former_slugs::of(&state, &id).map(|slug| slug.to_string()).unwrap_or_default();
     wanted.regions.retain(|region| *region != home);
     wanted.regions.insert(0, home);
     let command = Command::Reclaim(Box::new(Reclaim {
@@ -47,5 +52,5 @@ pub(super) async fn start(
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
     }));
     let operation = handler.start(call, permit, key, command, wire.validate_only).await?;
-    Ok(v1::ReclaimTenantResponse { operation })
+    Ok(v1::ReclaimTenantResponse { operation, former_slug })
 }

@@ -71,7 +71,7 @@ impl Facts<'_> {
         let (name, slug) = (&group.name, &tenant.slug);
         let retry = self.group_recover(group, &format!("--tenants {slug}"));
         let give_up = format!("reeve tenant delete {slug} --no-backup");
-        let (outcome, next) = match (self.known(tenant), self.obstacle(group), &tenant.source) {
+        let (mut outcome, next) = match (self.known(tenant), self.obstacle(group), &tenant.source) {
             (Some(known), ..) if known.state == State::Stuck => {
                 (known.clone(), format!("reeve op get {}", known.operation))
             }
@@ -120,6 +120,13 @@ impl Facts<'_> {
             }
             (_, _, Expected::Backup(taken)) => (Outcome::expected("backup", taken.rfc3339()), String::new()),
         };
+        if !self.forecast.newer_archives.is_empty() && self.obstacle(group).is_none() {
+            let folders: Vec<&str> = self.forecast.newer_archives.keys().map(String::as_str).collect();
+            outcome.warnings.push(format!(
+                "newer rows may be in a WAL archive that this recovery does not read: {}",
+                folders.join(", ")
+            ));
+        }
         Row {
             tenant: slug.to_string(),
             id: tenant.id.to_string(),

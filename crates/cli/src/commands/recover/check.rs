@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use reeve_domain::Stamp;
 use reeve_domain::cluster::registry_restore::forecast::{Forecast, GroupForecast};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -13,6 +14,7 @@ use super::progress::Progress;
 use super::source::Source;
 use crate::commands::host::machine::Machine;
 use crate::failure::{Exit, Failure};
+use crate::output::to_the_second;
 
 /// A host that accepts no connection within this time counts as lost.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,6 +77,41 @@ pub(super) async fn run(
         problems.extend(machine.check(source.folder()));
     }
     Ok(Checked { forecast, answering, postgres, problems })
+}
+
+/// Returns a problem if the recovery may bring tenants back without rows that the store has. `newest_backup` returns
+/// the time of the store's newest intact backup of the registry.
+pub(super) fn outdated_registry(
+    checked: &Checked,
+    newest_backup: impl FnOnce() -> Option<Stamp>,
+) -> Option<Failure> {
+    let Checked { forecast, answering, postgres, .. } = checked;
+    let recovers_tenants = |group: &GroupForecast| {
+        !group.tenants.is_empty() && forecast.obstacle(group, answering, *postgres).is_none()
+    };
+    if forecast.newer_archives.is_empty() || !forecast.groups.iter().any(recovers_tenants) {
+        return None;
+    }
+    let show = |time: Stamp| to_the_second(&time.rfc3339());
+    let archives =
+        forecast.newer_archives.iter().map(|(folder, end)| format!("{folder} (until {})", show(*end)));
+    let what = format!(
+        "the registry's backup of {} does not know these newer WAL archives: {}",
+        show(forecast.saved),
+        archives.collect::<Vec<String>>().join(", ")
+    );
+    let why =
+        "tenants that were recovered or moved after that backup would come back without their newer rows";
+    let fix = match newest_backup().filter(|newest| *newest > forecast.saved) {
+        Some(newest) => format!(
+            "omit --snapshot to use the store's newer backup of the registry, from {}; or add --accept-older-rows",
+            show(newest)
+        ),
+        None => "no newer backup of the registry could be read in the store. Name one from elsewhere with \
+                 --snapshot, or add --accept-older-rows"
+            .to_owned(),
+    };
+    Some(Failure::new(Exit::Conflict, what, why).fix(fix))
 }
 
 /// Returns the addresses that accept a TCP connection. This machine may have taken over an old host's IP address. That

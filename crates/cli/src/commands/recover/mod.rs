@@ -52,6 +52,11 @@ pub struct Recover {
     /// SOURCE is a file, a folder or s3://bucket/prefix. For a folder or a bucket, the newest backup in it is used.
     #[arg(long, value_name = "SOURCE")]
     snapshot: Option<String>,
+    /// Recover even if the store has a newer WAL archive that the registry's backup does not know
+    ///
+    /// Tenants that were recovered or moved after the registry's backup then come back without their newer rows.
+    #[arg(long)]
+    accept_older_rows: bool,
     /// The admin who gets a new certificate; all other identities keep their roles
     #[arg(long, default_value = "admin", value_name = "NAME")]
     admin: String,
@@ -73,7 +78,11 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         Some(machine) => Progress::load(machine, &source.url)?,
         None => None,
     };
-    let checked = check::run(&source, machine.as_mut(), earlier.as_ref()).await?;
+    let mut checked = check::run(&source, machine.as_mut(), earlier.as_ref()).await?;
+    if earlier.is_none() && !args.accept_older_rows {
+        let problem = check::outdated_registry(&checked, || source.newest_registry_backup());
+        checked.problems.extend(problem);
+    }
     let Some(machine) = machine.as_ref().filter(|_| !args.trial.dry_run) else {
         let report = Report::expected(&checked, earlier.as_ref(), machine.as_ref(), &source);
         let (would, verdict) = (report.summary(), report.verdict());

@@ -172,7 +172,7 @@ fn with_next(what: &str, next: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use reeve_client::v1::{EvacuatedTenant, evacuated_tenant};
     use reeve_domain::cluster::registry_restore::forecast::{
@@ -183,6 +183,7 @@ mod tests {
     use reeve_domain::{Stamp, TenantId};
 
     use super::*;
+    use crate::commands::recover::check::outdated_registry;
     use crate::commands::recover::source::Restored;
     use crate::output::ToJson;
 
@@ -221,6 +222,7 @@ mod tests {
                 group("vn-2", "vn", &[(3, "bach-mai", archive.clone())]),
                 group("eu-1", "eu", &[(4, "charite", archive)]),
             ],
+            newer_archives: BTreeMap::new(),
             notes: Vec::new(),
         }
     }
@@ -320,6 +322,40 @@ mod tests {
             assert!(text.contains(expected), "{expected}: {text}");
         }
         assert!(!text.contains("agent/vn-2") && !text.contains("agent/eu-1"), "{text}");
+    }
+
+    #[test]
+    fn a_newer_unknown_archive_stops_the_recovery_and_marks_the_tenants_of_lost_groups() {
+        let mut checked = Checked {
+            forecast: forecast(),
+            answering: BTreeSet::new(),
+            postgres: Some(15),
+            problems: Vec::new(),
+        };
+        assert!(outdated_registry(&checked, || None).is_none());
+
+        checked.forecast.newer_archives.insert("vn-4.1.0".to_owned(), Stamp(90_000));
+        for (newest, names_it) in [(Some(Stamp(80_000)), true), (Some(Stamp(1_000)), false), (None, false)] {
+            let Failure { what, fix, .. } = outdated_registry(&checked, || newest).unwrap();
+            assert!(what.contains("vn-4.1.0 (until 1970-01-01T00:01:30Z)"), "{what}");
+            assert!(fix.contains("--accept-older-rows"), "{fix}");
+            assert_eq!(fix.contains("from 1970-01-01T00:01:20Z"), names_it, "{fix}");
+        }
+        let facts = Facts {
+            forecast: &checked.forecast,
+            answering: &checked.answering,
+            postgres: Some(15),
+            progress: None,
+            is_dry_run: true,
+        };
+        for row in Report::new(&facts, &[], None, "").tenants {
+            let is_marked = row.outcome.warnings.iter().any(|warning| warning.contains("vn-4.1.0"));
+            assert_eq!(is_marked, row.from_group != "eu-1", "{}", row.tenant);
+        }
+
+        // The recovery leaves the last group alone, because that group is in another region.
+        checked.forecast.groups.retain(|group| group.name.as_str() == "eu-1");
+        assert!(outdated_registry(&checked, || None).is_none());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::Context as _;
 use reeve_bootstrap::AdvertisedAddresses;
 use reeve_client::v1;
+use reeve_domain::Stamp;
 use reeve_domain::backup::store::S3;
 use reeve_domain::cluster::registry_restore::forecast::Forecast;
 use reeve_storage::store::{Location, S3Settings};
@@ -73,6 +74,18 @@ impl Source {
     pub(super) fn forecast(&self) -> Result<Forecast, Failure> {
         let work = tempfile::tempdir().context("cannot create a temporary folder")?;
         Ok(self.ask(work.path(), Value::Null)?.forecast)
+    }
+
+    /// When the store's newest intact backup of the registry was made. `None` if no such backup can be read.
+    pub(super) fn newest_registry_backup(&self) -> Option<Stamp> {
+        let without_snapshot = Source {
+            url: self.url.clone(),
+            key: self.key.clone(),
+            snapshot: None,
+            s3: self.s3.clone(),
+            s3_keys: self.s3_keys.clone(),
+        };
+        without_snapshot.forecast().ok().map(|forecast| forecast.saved)
     }
 
     /// Creates the new node's files in `out`. The backup is downloaded to the empty folder `work`.

@@ -1,7 +1,7 @@
 //! Predicts which data can be recovered from one backup store, and decides which of the old groups are recovered.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,11 @@ pub struct Forecast {
     pub services: Vec<String>,
     /// The old groups. The group with the most tenants in its WAL archive comes first.
     pub groups: Vec<GroupForecast>,
+    /// The WAL archives that the registry does not know, and that were written after the registry's backup. The key is
+    /// the archive's folder, and the value is the archive's end. A tenant may have been recovered or moved to the
+    /// server that wrote such an archive.
+    #[serde(default)]
+    pub newer_archives: BTreeMap<String, Stamp>,
     pub notes: Vec<Note>,
 }
 
@@ -117,8 +122,22 @@ pub fn of(state: &State, store: &Store, inventory: &Inventory, saved: Stamp, not
         peers: state.nodes.values().map(|node| node.peer.clone()).collect(),
         services: services.filter_map(|p| p.id.rsplit('/').next()).map(str::to_owned).collect(),
         groups,
+        newer_archives: newer_archives(state, &store.name, inventory, saved),
         notes,
     }
+}
+
+fn newer_archives(
+    state: &State,
+    store: &Name,
+    inventory: &Inventory,
+    saved: Stamp,
+) -> BTreeMap<String, Stamp> {
+    let is_unknown = |folder: &str| {
+        found_store::reference(store, folder).is_some_and(|at| wal_archive::find(state, &at).is_none())
+    };
+    let ends = inventory.archives.iter().map(|(folder, found)| (folder.clone(), found.range.until));
+    ends.filter(|(folder, end)| *end > saved && is_unknown(folder)).collect()
 }
 
 fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -> GroupForecast {

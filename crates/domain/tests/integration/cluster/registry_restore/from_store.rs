@@ -72,6 +72,16 @@ fn an_archive_is_used_to_its_real_end_even_if_the_registry_backup_is_out_of_date
 }
 
 #[test]
+fn the_forecast_lists_unknown_archives_that_are_newer_than_the_registry_backup() {
+    let world = archiving();
+    let end = world.now + HOUR;
+    // The archive vn-1.1.0 belongs to a known server, and vn-4.7.0 ended before the registry's backup.
+    let found = inventory(MOVED, &[("vn-1.1.0", end), ("vn-3.7.0", end), ("vn-4.7.0", 1)]);
+    let (_, forecast) = adopt(&world, &found, Vec::new());
+    assert_eq!(Vec::from_iter(forecast.newer_archives), [("vn-3.7.0".to_owned(), Stamp(end))]);
+}
+
+#[test]
 fn the_forecast_reports_archive_gaps_and_current_deletion_markers() {
     let world = archiving();
     let end = Stamp(world.now + HOUR);

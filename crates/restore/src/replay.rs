@@ -61,7 +61,10 @@ impl Target {
             "--recovery_target_action=promote".to_owned(),
         ];
         options.extend(timeline.map(|timeline| format!("--recovery_target_timeline={timeline}")));
-        options.extend(target.setting().map(|(name, value)| format!("--{name}={value}")));
+        if let Some((name, value)) = target.setting() {
+            let (prefetch, off) = replay::NO_PREFETCH;
+            options.extend([format!("--{name}={value}"), format!("--{prefetch}={off}")]);
+        }
         let server = self.start(bin_dir, &options, "recovery.log").await?;
         let options = PgConnectOptions::new_without_pgpass().socket(&self.folder).port(5432);
         let options = options.username(SUPERUSER).database("postgres").ssl_mode(PgSslMode::Disable);

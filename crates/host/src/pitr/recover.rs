@@ -18,7 +18,7 @@ use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_proto::v1::{
     BaseBackupReport, GetWalRepositoryRequest, PointInTime, SyncWalArchiveRequest, WalRepository,
 };
-use reeve_storage::backup::clock::{self, Check};
+use reeve_storage::backup::clock::{self, Check, Record};
 use reeve_storage::backup::pgbackrest::replay::Stop;
 use reeve_storage::backup::pgbackrest::restore_args;
 use reeve_storage::backup::wal::Segment;
@@ -42,6 +42,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const STALLED: &str = "the group cannot archive its WAL at the moment (alert WalArchiveStalled)";
+const CUT_SHORT: &str = "is not in the store, although later segments are";
 
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)";
 
@@ -204,7 +205,7 @@ impl Recovery<'_> {
         let gap = listing.gap_after(run).filter(|_| self.target.is_none());
         // Fail early, so that the caller tries the store's copy, which may have the missing file.
         if let Some(gap) = gap.as_ref().filter(|_| self.repository.copy.is_some()) {
-            return Err(cut_short(gap, None, self.choices));
+            return Err(Error::permanent(WAL_MISSING, format!("{gap} {CUT_SHORT}")));
         }
         let is_there =
             slot.complete.as_ref().is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
@@ -229,7 +230,7 @@ impl Recovery<'_> {
                 .push(format!("base backup {damaged} is damaged, so the older base backup {used} was used"));
         }
         if let Some(gap) = gap {
-            return Err(cut_short(&gap, slot.last_commit, self.choices));
+            return Err(self.cut_short(&listing, run, &gap, slot.last_commit).await);
         }
         let mut session = connect(&scratch::server(self.host).bulk_options("ctl_agent", "postgres")).await?;
         let exists: bool = sqlx::query_scalar(EXISTS).bind(self.database).fetch_one(&mut session).await?;
@@ -284,7 +285,7 @@ impl Recovery<'_> {
             Ok(Some(end)) if end <= target && self.or_end && listing.gap_after(run).is_none() => {
                 Ok(Stop::End)
             }
-            Ok(Some(end)) if end <= target => Err(not_reached(listing, run, Some(end))),
+            Ok(Some(end)) if end <= target => Err(self.not_reached(listing, run, Some(end)).await),
             // A damaged segment after the target must not fail the restore.
             Ok(_) | Err(_) => Ok(stop),
         }
@@ -316,7 +317,9 @@ impl Recovery<'_> {
         let mut bases = runs.flat_map(|run| run.bases.iter().map(move |base| (run, base)));
         let found = bases
             .rfind(|(_, base)| self.target.is_none_or(|target| base.usable_from <= target.as_microsecond()));
-        found.ok_or_else(|| wal_missing("the store has no usable base backup from before that time"))
+        let why = "the store has no usable base backup from before that time; `reeve backup ls` shows what can be \
+            restored";
+        found.ok_or_else(|| Error::permanent(WAL_MISSING, why))
     }
 
     /// Restores the base backup `newest` and replays the WAL. If that backup is damaged, tries the other base backups
@@ -420,12 +423,14 @@ impl Recovery<'_> {
                 // PostgreSQL mistakes a damaged record for the end of the WAL, and silently loses the later commits.
                 Ok(()) if matches!(stop, Stop::End) => {
                     return match run.unfinished(&listing.history, slot.replayed_lsn) {
-                        Some(segment) => Err(damaged_wal(segment, slot.last_commit, self.choices)),
+                        Some(segment) => Err(self.damaged_wal(listing, run, segment, slot.last_commit).await),
                         None => Ok(()),
                     };
                 }
                 Ok(()) => return Ok(()),
-                Err(Failure::Unreadable(segment)) => return Err(damaged_wal(segment, None, self.choices)),
+                Err(Failure::Unreadable(segment)) => {
+                    return Err(self.damaged_wal(listing, run, segment, None).await);
+                }
                 Err(Failure::Panic(why)) if !only.is_empty() => {
                     warn!(
                         why,
@@ -437,7 +442,12 @@ impl Recovery<'_> {
                     return Err(Error::permanent("RECOVERY_FAILED", format!("replay failed: {why}")));
                 }
                 Err(Failure::Other(error)) => return Err(error),
-                Err(Failure::TargetNotReached) => return Err(not_reached(listing, run, None)),
+                Err(Failure::TargetNotReached { last_record, last_commit }) => {
+                    return Err(match last_record.and_then(|lsn| run.unfinished(&listing.history, lsn)) {
+                        Some(segment) => self.damaged_wal(listing, run, segment, last_commit).await,
+                        None => self.not_reached(listing, run, last_commit).await,
+                    });
+                }
             }
         }
     }
@@ -454,6 +464,76 @@ impl Recovery<'_> {
             None => self.pgbackrest.copy_on_idle_host(&args, advance).await,
         }
     }
+
+    /// The error for a target beyond the archive's end. `end` is the time of the run's last transaction, if known.
+    async fn not_reached(&self, listing: &Listing, run: &Run, end: Option<i64>) -> Error {
+        if let Some(gap) = listing.gap_after(run) {
+            return self.cut_short(listing, run, &gap, end).await;
+        }
+        let last = end.map(|end| format!("; its last commit is at {}", clock::show(end)));
+        let why = format!(
+            "the WAL up to segment {} has no commit after that time{}. Use an earlier time, or --time latest",
+            run.last,
+            last.unwrap_or_default()
+        );
+        archive_error(why).for_good()
+    }
+
+    async fn damaged_wal(
+        &self,
+        listing: &Listing,
+        run: &Run,
+        segment: Segment,
+        last_commit: Option<i64>,
+    ) -> Error {
+        let repair = "If the group is running, run `reeve backup base verify`, which triggers a new base backup. \
+            Otherwise put an intact copy of the segment in the store";
+        let choices = self.advice(listing, run, segment.number, last_commit, repair).await;
+        let why = format!("replay ended early, because WAL segment {segment} is damaged. {choices}");
+        Error::permanent(WAL_MISSING, why)
+    }
+
+    async fn cut_short(&self, listing: &Listing, run: &Run, gap: &str, last_commit: Option<i64>) -> Error {
+        let repair = "Put the missing file back";
+        let choices = self.advice(listing, run, run.last.number + 1, last_commit, repair).await;
+        Error::permanent(WAL_MISSING, format!("{gap} {CUT_SHORT}. {choices}"))
+    }
+
+    /// Says what the operator can do if replay cannot get past the segment with the number `end`. `last_commit` is the
+    /// time of the last transaction that replay can reach, if known.
+    async fn advice(
+        &self,
+        listing: &Listing,
+        run: &Run,
+        end: u64,
+        mut last_commit: Option<i64>,
+        repair: &str,
+    ) -> String {
+        if let Some(choices) = self.choices {
+            return choices.to_owned();
+        }
+        // PostgreSQL does not log its last commit if it cannot fetch a segment. So search the earlier segments.
+        let data_dir = scratch::data_dir(self.host);
+        for segment in run.tail(&listing.history) {
+            if last_commit.is_some() {
+                break;
+            }
+            if segment.number >= end {
+                continue;
+            }
+            self.progress.keep_alive();
+            let note = |record: Record| {
+                if let Record::TransactionEnd { time, .. } = record {
+                    last_commit = last_commit.max(Some(time));
+                }
+            };
+            if let Err(error) = self.pgbackrest.read_segment(segment, &data_dir, note).await {
+                warn!(%error, %segment, "cannot search the WAL for its last commit");
+                break;
+            }
+        }
+        format!("{repair}, {}", other_choices(&run.bases, last_commit))
+    }
 }
 
 /// The base backups up to `newest`, in the order in which a recovery tries them. Newer backups come first, and backups
@@ -465,54 +545,21 @@ fn fallback_order<'a>(all: &'a [Base], newest: &Base, damaged: &[String]) -> Vec
     order
 }
 
-/// The error for a target beyond the archive's end. `end` is the time of the run's last transaction, if known.
-fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
-    if let Some(gap) = listing.gap_after(run) {
-        return wal_missing(&format!("{gap} is not in the store"));
-    }
-    let last = end.map(|end| format!("; its last commit is at {}", clock::show(end)));
-    let why = format!(
-        "the WAL up to segment {} has no commit after that time{}. Use an earlier time, or --time latest",
-        run.last,
-        last.unwrap_or_default()
-    );
-    archive_error(why).for_good()
-}
-
-/// The latest usable value of `--time` after a replay has ended early. The value must come last in the error message,
-/// because `reeve recover` copies it from there into a suggested command.
-fn latest_target(last_commit: Option<i64>) -> String {
+/// The choices that need no repair of the WAL. The value of `--time` must come last, because `reeve recover` copies it
+/// from the error message into a suggested command.
+fn other_choices(bases: &[Base], last_commit: Option<i64>) -> String {
+    let backup = "restore a backup (for a lost group, add --from-backups)";
     // Replay stops only at a commit that is later than its target. So the latest usable target is one microsecond
-    // before the last commit.
-    let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
-    latest.map_or("and an earlier time".to_owned(), |time| time.to_string())
-}
-
-fn damaged_wal(segment: Segment, last_commit: Option<i64>, choices: Option<&str>) -> Error {
-    let latest = latest_target(last_commit);
-    let usual = format!(
-        "If the group is running, run `reeve backup base verify`, which triggers a new base backup. Otherwise put \
-         an intact copy of the segment in the store, add --from-backups, or give up the later commits with \
-         --time {latest}"
-    );
-    let choices = choices.unwrap_or(&usual);
-    let why = format!("replay ended early, because WAL segment {segment} is damaged. {choices}");
-    Error::permanent(WAL_MISSING, why)
-}
-
-fn cut_short(gap: &str, last_commit: Option<i64>, choices: Option<&str>) -> Error {
-    let latest = latest_target(last_commit);
-    let usual = format!(
-        "Put the missing file back, restore a backup (for a lost group, add --from-backups), or give up the later \
-         commits with --time {latest}"
-    );
-    let choices = choices.unwrap_or(&usual);
-    let why = format!("{gap} is not in the store, although later segments are. {choices}");
-    Error::permanent(WAL_MISSING, why)
-}
-
-fn wal_missing(why: &str) -> Error {
-    Error::permanent(WAL_MISSING, format!("{why}; `reeve backup ls` shows what can be restored"))
+    // before the last commit. A base backup must also have ended by that target.
+    let latest = last_commit.map(|micros| micros - 1);
+    let latest = latest.filter(|micros| bases.iter().any(|base| base.usable_from <= *micros));
+    match latest.and_then(|micros| Timestamp::from_microsecond(micros).ok()) {
+        Some(time) => format!("{backup}, or give up the later commits with --time {time}"),
+        None => format!(
+            "or {backup}. Replay cannot stop earlier, because no commit was found between the base backup and that \
+             file"
+        ),
+    }
 }
 
 /// Waits until the disk is nearly full, and then returns the error.
@@ -532,6 +579,23 @@ async fn watch_disk(host: &Host) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_is_suggested_only_if_a_replay_can_stop_there() {
+        let bases = [Base {
+            label: "1F".to_owned(),
+            is_full: true,
+            start: Segment { timeline: 1, number: 1 },
+            stop_lsn: 0,
+            usable_from: 5_000_000,
+            size_bytes: 0,
+        }];
+        assert!(other_choices(&bases, Some(5_000_001)).ends_with("--time 1970-01-01T00:00:05Z"));
+        for last_commit in [None, Some(5_000_000)] {
+            let choices = other_choices(&bases, last_commit);
+            assert!(choices.contains("--from-backups") && !choices.contains("--time"), "{choices}");
+        }
+    }
 
     #[test]
     fn base_backups_that_are_known_to_be_damaged_are_tried_last() {

@@ -76,8 +76,11 @@ pub struct Slot {
 
 /// Why a recovery failed.
 pub enum Failure {
-    /// The WAL ends before the target.
-    TargetNotReached,
+    /// The WAL ends before the target. The fields say how far the replay got.
+    TargetNotReached {
+        last_record: Option<u64>,
+        last_commit: Option<i64>,
+    },
     /// A segment's file in the store cannot be decrypted or decompressed.
     Unreadable(Segment),
     /// Replay crashed. That can happen when only some of the databases were restored.
@@ -258,7 +261,10 @@ fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
         ("restore_command", replay::restore_command(&pgbackrest)),
         ("recovery_target_timeline", timeline.to_string()),
     ];
-    settings.extend(stop.setting());
+    if let Some(target) = stop.setting() {
+        let (prefetch, off) = replay::NO_PREFETCH;
+        settings.extend([target, (prefetch, off.to_owned())]);
+    }
     let lines = settings.iter().map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
     for (name, text) in [
         ("postgresql.conf", SETTINGS.to_owned() + &lines.collect::<String>()),
@@ -275,7 +281,10 @@ fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
 fn failure(log: &str) -> Failure {
     let first = |level: &str| log.lines().find_map(|line| Some(summary(line.split_once(level)?.1)));
     if log.contains(replay::TARGET_NOT_REACHED) {
-        return Failure::TargetNotReached;
+        return Failure::TargetNotReached {
+            last_record: replay::last_record(log),
+            last_commit: replay::last_commit(log),
+        };
     }
     if let Some(segment) = damage::unreadable_segment(log) {
         return Failure::Unreadable(segment);

@@ -129,6 +129,20 @@ fn tenants_survive_a_second_machine_loss_before_the_new_group_has_backups() -> R
 
 #[test]
 fn after_a_gap_in_the_wal_the_suggested_command_recovers_the_tenants() -> Result<()> {
+    recover_as_suggested(WalFault::Gap)
+}
+
+#[test]
+fn after_a_truncated_last_segment_the_suggested_command_recovers_the_tenants() -> Result<()> {
+    recover_as_suggested(WalFault::TruncatedEnd)
+}
+
+enum WalFault {
+    Gap,
+    TruncatedEnd,
+}
+
+fn recover_as_suggested(fault: WalFault) -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
     set_up(&user)?;
@@ -138,20 +152,21 @@ fn after_a_gap_in_the_wal_the_suggested_command_recovers_the_tenants() -> Result
     for (slug, rows) in TENANTS {
         fill(&user, slug, rows)?;
     }
-    // Archive two segments with one extra commit each. The second segment is deleted below, which leaves a gap. The
-    // failed recovery then suggests a time that also excludes the last commit of the first segment.
+    // Archive two segments with one extra commit each. The second segment is deleted or truncated below. The failed
+    // recovery then suggests a time that also excludes the last commit of the first segment.
     for _ in 0..2 {
         sql(&user, "cho-ray", "SELECT txid_current()")?;
         archive_wal(&user, "instances")?;
     }
     let segments =
         run(Command::new("find").arg(at("store/instances")).args(["-path", "*/archive/reeve/*.zst"]))?;
-    let missing = segments.lines().max().context("no segment")?;
-    fill(&user, "cho-ray", 1_000)?;
-    archive_wal(&user, "instances")?;
+    let last = segments.lines().max().context("no segment")?;
+    if matches!(fault, WalFault::Gap) {
+        fill(&user, "cho-ray", 1_000)?;
+        archive_wal(&user, "instances")?;
+    }
     destroy(&at("home"))?;
     fs::remove_dir_all(at("config"))?;
-    fs::remove_file(missing)?;
 
     let failing = |words: &str| -> Result<Value> {
         let output = user.command(&format!("{words} -o json"))?.output()?;
@@ -160,8 +175,17 @@ fn after_a_gap_in_the_wal_the_suggested_command_recovers_the_tenants() -> Result
         ensure!(states(&report) == ["not_recovered"; 2], "{report}");
         Ok(report)
     };
-    let expected = failing(&format!("{recover} --dry-run"))?;
-    ensure!(text(&expected["tenants"][0]["error"]).contains("lacks the segment"), "{expected}");
+    match fault {
+        WalFault::Gap => {
+            fs::remove_file(last)?;
+            let expected = failing(&format!("{recover} --dry-run"))?;
+            ensure!(text(&expected["tenants"][0]["error"]).contains("lacks the segment"), "{expected}");
+        }
+        WalFault::TruncatedEnd => {
+            let intact = fs::read(last)?;
+            fs::write(last, &intact[..intact.len() / 2])?;
+        }
+    }
     let failed = failing(&recover)?;
     let mut choices = text(&failed["tenants"][1]["next"]).lines();
     let advised = choices.find_map(|line| line.split_once(": reeve ")).context("no command is advised")?.1;

@@ -159,16 +159,12 @@ impl Facts<'_> {
         };
         let mut choices = match (gap, failed.reason.as_str()) {
             (Some(gap), _) => {
-                let command = |time: &str| self.group_recover(group, &format!("--time {time}"));
-                let stop_early = match advised_time(&gap.error) {
-                    Some(time) => format!("give up the group's commits after the WAL gap: {}", command(time)),
-                    None => format!(
-                        "give up the group's commits after the WAL gap, if `reeve op get {}` gives a TIME: {}",
-                        gap.operation,
-                        command("TIME")
-                    ),
-                };
-                vec!["put an intact WAL file back, and repeat `reeve recover`".to_owned(), stop_early]
+                let mut choices = vec!["put an intact WAL file back, and repeat `reeve recover`".to_owned()];
+                choices.extend(advised_time(&gap.error).map(|time| {
+                    let command = self.group_recover(group, &format!("--time {time}"));
+                    format!("give up the group's commits after the WAL gap: {command}")
+                }));
+                choices
             }
             (None, RESTORE_DIFFERS) => vec![
                 format!("accept definitions that differ: {}", alone("--accept-differences")),
@@ -271,7 +267,7 @@ impl Facts<'_> {
 /// Extracts the value that an error message suggests for `--time`. The value is only shown to the operator. Returns
 /// `None` if the message has no such value, or was truncated in the middle of it.
 fn advised_time(error: &str) -> Option<&str> {
-    let time = error.rsplit_once("--time ")?.1.split_whitespace().next()?;
+    let time = error.rsplit_once("--time ")?.1.split([' ', ';', '\n']).next()?;
     time.parse::<jiff::Timestamp>().is_ok().then_some(time)
 }
 

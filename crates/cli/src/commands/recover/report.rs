@@ -265,7 +265,8 @@ mod tests {
         let skipped = ("", "the server was not restored");
         for (first, expected, is_for_group) in [
             (("WAL_MISSING", "… --time 2026-03-01T07:30:05.999Z"), "--time 2026-03-01T07:30:05.999Z", true),
-            (("WAL_MISSING", "… --time 2026-03-01T07:3"), "--time TIME", true),
+            (("WAL_MISSING", "… --time 2026-03-01T07:30:05Z; the copy"), "--time 2026-03-01T07:30:05Z", true),
+            (("WAL_MISSING", "… no commit was found"), "--tenants cho-ray --from-backups", false),
             (("RESTORE_DIFFERS", ""), "--tenants cho-ray --accept-differences", false),
             (("RESTORE_DIFFERS", ""), "--tenants cho-ray --accept-row-differences", false),
             (("RECOVERY_FAILED", ""), "--tenants cho-ray --from-backups", false),

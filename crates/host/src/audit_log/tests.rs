@@ -294,7 +294,7 @@ fn a_full_or_unwritable_spool_is_reported_and_loses_nothing() {
     member.run(&mut app, "DROP TABLE c");
     assert_eq!(member.read(), [""; 0]);
     let problem = member.auditing.problems().remove(0);
-    assert!(problem.kind == "SPOOL_FULL" && problem.detail.contains("cannot be read"), "{problem:?}");
+    assert!(problem.kind == "SPOOL_FULL" && problem.detail.contains("cannot be copied"), "{problem:?}");
     fs::remove_dir_all(blocked).unwrap();
     assert_eq!(member.read(), ["SPOOL_FULL", "DROP TABLE DROP TABLE c"]);
 

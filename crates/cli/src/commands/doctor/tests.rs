@@ -287,7 +287,7 @@ async fn a_node_certificate_is_checked_for_its_issuer_its_identity_and_its_valid
     let clinic = hospital.node("spiffe://clinic/node/1", &usage, HOUR, now).await;
     only(&diagnose(clinic).await, "node_certificate", Level::Failure, "belongs to cluster \"clinic\"");
     let person = hospital.node("person/eve", &usage, HOUR, now).await;
-    only(&diagnose(person).await, "node_certificate", Level::Failure, "where a node was expected");
+    only(&diagnose(person).await, "node_certificate", Level::Failure, "but a node was expected");
     // A valid node certificate passes. The next check fails, because the test listener serves no API.
     let fit = hospital.node("node/1", &node_usage(), HOUR, now).await;
     let checks = diagnose(fit).await;

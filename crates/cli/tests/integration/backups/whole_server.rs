@@ -98,7 +98,7 @@ async fn a_lost_server_is_restored_to_a_point_in_time() -> Result<()> {
 
     let delete = "tenant delete late --no-backup --confirm late";
     app.expect(&format!("{delete} --dry-run"), 0, &["lost group"])?;
-    app.expect(delete, 0, &["gives up late"])?;
+    app.expect(delete, 0, &["abandons late"])?;
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
     // The group was recovered to `time`, but its old archive also covers `later`. A restore to `later` must work,

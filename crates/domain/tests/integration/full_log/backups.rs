@@ -1,13 +1,14 @@
 //! Adds commands to the sample Raft log. In this part of the log, a tenant is backed up, restored, deleted and
 //! undeleted.
 
-use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::wal_archive::bases;
+use reeve_domain::backup::{Command, store};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::evacuation;
 
-use crate::backup::fixture::{DAY, add_store, announce};
+use crate::backup::fixture::{DAY, add_store, announce, folder_store};
 use crate::backup::store_copies::{answer, copied, copy};
 use crate::backup::{differences, mask};
 use crate::fixture::{TestCluster, name};
@@ -79,4 +80,9 @@ pub fn life_cycle(world: &mut TestCluster) {
     };
     world.backup(Command::Evacuate(drain)).unwrap();
     crate::relocation::evacuation::advance(world);
+    // A base backup is refused, because the primary has not reported its new WAL archive yet.
+    announce(world, "eu-1");
+    world.backup(Command::AddStore(store::Add { pitr_days: Some(7), ..folder_store("wal", "eu") })).unwrap();
+    let request = bases::Request { group: name("eu-1"), job: bases::Job::Create };
+    world.backup(Command::RequestBaseJob(request)).unwrap_err();
 }

@@ -118,7 +118,7 @@ async fn in_the_console(external: &External) -> Result<()> {
         ("/groups/ext", "What works here", "Durability"),
         ("/tenants/acme", ">external<", "too old"),
         ("/tenants/acme/restore", "Into a new tenant", "name=\"time\""),
-        ("/tenants/acme/move", "reads and writes", "too old"),
+        ("/tenants/acme/move", "cannot read or write", "too old"),
     ] {
         let page = console.get(path).await?.into_body();
         ensure!(page.contains(expected) && !page.contains(absent), "{path}: {page}");

@@ -407,6 +407,14 @@ fn destroy(home: &Path) -> Result<()> {
         pids.insert(0, fs::read_to_string(home.join(file))?.trim().to_owned());
     }
     run(Command::new("sh").args(["-c", &format!("kill -KILL {}", pids.join(" "))]))?;
+    // A killed process keeps listening until its last thread has exited, and a recovery would take it for a live one.
+    wait("the killed processes to exit", || {
+        for pid in &pids {
+            let Ok(status) = fs::read_to_string(format!("/proc/{pid}/status")) else { continue };
+            ensure!(status.contains("State:\tZ") && status.contains("Threads:\t1\n"), "{pid} still runs");
+        }
+        Ok(())
+    })?;
     // PostgreSQL's other processes exit a moment after the postmaster, and may write until then.
     wait("the files to be deleted", || Ok(fs::remove_dir_all(home)?))
 }

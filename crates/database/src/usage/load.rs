@@ -82,6 +82,7 @@ impl Sampler {
                 connections: count("connections")? as u32,
                 lock_waits: count("lock_waits")? as u32,
                 oldest_transaction_s: count("oldest_s")?,
+                idle_transactions: count("idle_transactions")? as u32,
                 growth_blocked: row.try_get("growth_blocked")?,
                 ..rates(self.before.get(&tenant), now, &mut database)
             };

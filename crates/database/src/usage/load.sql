@@ -7,6 +7,7 @@ SELECT d.datname::text, d.oid::bigint AS oid,
     pg_stat_get_db_temp_bytes(d.oid) AS temp_bytes,
     pg_stat_get_db_tuples_inserted(d.oid) + pg_stat_get_db_tuples_updated(d.oid) + pg_stat_get_db_tuples_deleted(d.oid) AS rows_written,
     coalesce(a.connections, 0) AS connections, coalesce(a.lock_waits, 0) AS lock_waits, coalesce(a.oldest_s, 0) AS oldest_s,
+    coalesce(a.idle_transactions, 0) AS idle_transactions,
     -- 0 unless the two logins and the database agree.
     CASE WHEN ra.rolconnlimit = rb.rolconnlimit AND d.datconnlimit = ra.rolconnlimit::bigint * 2 + 5
         THEN ra.rolconnlimit ELSE 0 END::bigint AS connection_limit,
@@ -22,6 +23,10 @@ LEFT JOIN {roles} rb ON rb.rolname = (d.datname || '_b')::name
 LEFT JOIN (
     SELECT datid, count(*) AS connections, count(*) FILTER (WHERE wait_event_type = 'Lock') AS lock_waits,
         max(extract(epoch FROM clock_timestamp() - xact_start))::bigint AS oldest_s,
+        -- The workers of a parallel pg_dump keep their transactions open until the last one has finished.
+        count(*) FILTER (WHERE starts_with(state, 'idle in transaction') AND substr(usename, 15) IN ('_a', '_b')
+            AND coalesce(xact_start, state_change) < now() - interval '2 min' AND application_name <> 'pg_dump')
+            AS idle_transactions,
         sum(extract(epoch FROM clock_timestamp() - state_change) * 1000) FILTER (WHERE state = 'active')::float8 AS running_ms
     FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND left(usename, 14) = datname

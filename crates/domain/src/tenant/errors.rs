@@ -17,6 +17,7 @@ pub const KEPT_MS: u64 = 24 * 3_600_000;
 pub const NO_LOG: &str = "the provider keeps the server's log";
 /// Why a member's counts lack the latest errors.
 pub const BEHIND: &str = "its agent has not read the latest part of PostgreSQL's log";
+pub(crate) const UNIQUE_VIOLATION: &str = "23505";
 
 /// The class of an error's cause. If errors of several causes are frequent, an alert names the first in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +98,8 @@ impl Cause {
         Cause::ALL.into_iter().find(|cause| cause.name() == name).unwrap_or(Cause::Other)
     }
 
-    /// Whether frequent errors of this cause raise an alert. A healthy application has errors of the other causes.
+    /// Whether frequent errors of this cause raise an alert. A healthy application has errors of the other causes, so
+    /// those raise an alert only if its transactions mostly fail.
     pub fn can_alert(self) -> bool {
         self <= Cause::Timeout
     }

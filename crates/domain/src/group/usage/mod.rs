@@ -81,6 +81,8 @@ pub struct Load {
     pub connections: u32,
     pub lock_waits: u32,
     pub oldest_transaction_s: u64,
+    /// The services' sessions that are idle in a transaction that began over two minutes ago.
+    pub idle_transactions: u32,
     /// Only a primary measures sizes.
     pub size_bytes: Option<u64>,
     /// The time since the size was measured, or since the database was last seen unused after that measurement.

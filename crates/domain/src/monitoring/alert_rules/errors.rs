@@ -7,6 +7,7 @@ use crate::machine::state::State;
 use crate::monitoring::alert::{self, Alert, Kind, Occurrence};
 use crate::monitoring::alert_rules::AlertEvaluation;
 use crate::monitoring::errors::FailingReports;
+use crate::tenant::errors::{Cause, UNIQUE_VIOLATION};
 
 /// Adds this alert to an evaluation. If a group's primary has no current report, the group's alert is not resolved.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &FailingReports, now: Stamp) {
@@ -18,7 +19,9 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Faili
             reports.of_group(group, now).into_iter().flat_map(|report| report.tenants.keys()).collect();
         let failing = reported.into_iter().filter_map(|id| {
             let error = reports.error_of(group, state.tenants.get(id)?, now)?;
-            error.cause.can_alert().then(|| Occurrence::of(id, format!("{id}: {error}")))
+            // A healthy application may insert each message, and rely on a unique key to drop the repeated ones.
+            let is_ordinary = error.cause == Cause::Constraint && error.sqlstate == UNIQUE_VIOLATION;
+            (!is_ordinary).then(|| Occurrence::of(id, format!("{id}: {error}")))
         });
         let mut failing: Vec<Occurrence> = failing.collect();
         let known = state.alerts.get(&alert::id(Kind::ApplicationErrors, group.name.as_str()));

@@ -17,6 +17,9 @@ use crate::tenant::{Tenant, limits};
 use crate::values::Name;
 
 const LONG_TRANSACTION_S: u64 = 30 * 60;
+/// One or two idle transactions may be a person or a slow job. More are a leak that empties the application's pool,
+/// long before `LONG_TRANSACTION_S`, and although `idle_in_transaction_session_timeout` keeps ending them.
+const IDLE_TRANSACTIONS: u32 = 3;
 /// Smaller temporary files are never named as a cause of a full disk.
 const TEMP_FILE_BYTES_MIN: u64 = 64 << 20;
 
@@ -103,10 +106,14 @@ fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, memb
             crowded.push(Occurrence::of(id, format!("{id} uses 90 % or more of {limit} connections")));
         }
     }
-    all.retain(|(_, load)| load.oldest_transaction_s >= LONG_TRANSACTION_S);
     all.sort_by_key(|(_, load)| Reverse(load.oldest_transaction_s));
-    for (Tenant { id, .. }, _) in all {
-        long.push(Occurrence::of(id, format!("{id} has a transaction that is over 30 minutes old")));
+    for (Tenant { id, .. }, load) in all {
+        if load.idle_transactions >= IDLE_TRANSACTIONS {
+            let what = "has several sessions that are idle in transactions over 2 minutes old";
+            long.push(Occurrence::of(id, format!("{id} {what}")));
+        } else if load.oldest_transaction_s >= LONG_TRANSACTION_S {
+            long.push(Occurrence::of(id, format!("{id} has a transaction that is over 30 minutes old")));
+        }
     }
     raise(evaluation, Kind::ConnectionsNearLimit, member, &crowded);
     raise(evaluation, Kind::LongTransaction, member, &long);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{Failing, LoggedError};
 use crate::ids::{Stamp, TenantId};
 use crate::monitoring::redact::Allowlist;
-use crate::tenant::errors::{self, Cause, ErrorCount, ErrorKind, KEPT_MS};
+use crate::tenant::errors::{self, Cause, ErrorCount, ErrorKind, KEPT_MS, UNIQUE_VIOLATION};
 
 /// A client that has not logged in can claim any tenant's name, so the number of tenants needs a limit too.
 const TENANTS_MAX: usize = 10_000;
@@ -24,7 +24,10 @@ const WINDOW_MS: u64 = 120_000;
 const SLOT_MS: u64 = 10_000;
 /// How many different statements are kept for each kind of timeout.
 const QUERY_IDS_MAX: usize = 4;
-const UNIQUE_VIOLATION: &str = "23505";
+/// Follows another error, when the application goes on with the failed transaction.
+const IN_FAILED_TRANSACTION: &str = "25P02";
+/// A statement timeout, or a client's request to cancel. Many drivers implement their own timeout with such a request.
+const CANCELLED: &str = "57014";
 
 /// The errors of all tenants on one member.
 #[derive(Debug, Default)]
@@ -61,7 +64,7 @@ struct Series {
     buckets: Vec<(Stamp, u64)>,
     total: u64,
     statements: Vec<String>,
-    /// The query ids of the statements that timed out, the latest first.
+    /// The query ids of the statements that timed out or were cancelled, the latest first.
     query_ids: Vec<i64>,
 }
 
@@ -89,7 +92,8 @@ impl ErrorLog {
         }
         let series = kinds.entry(kind).or_default();
         series.add(at, 1);
-        if cause == Cause::Timeout && error.query_id != 0 {
+        let is_cancelled = cause == Cause::Other && error.sqlstate == CANCELLED;
+        if (cause == Cause::Timeout || is_cancelled) && error.query_id != 0 {
             series.query_ids.retain(|id| *id != error.query_id);
             series.query_ids.insert(0, error.query_id);
             series.query_ids.truncate(QUERY_IDS_MAX);
@@ -199,11 +203,13 @@ impl ErrorLog {
     pub fn failing(&self, now: Stamp) -> Failing {
         let window = self.window(now);
         let tenants = self.tenants.iter().filter_map(|(tenant, kinds)| {
-            let mostly_fails = self.mostly_fails(tenant);
-            let counts =
-                |cause: &Cause| cause.can_alert() || (mostly_fails && *cause != Cause::PersonalLogin);
-            let mut causes = Cause::ALL.into_iter().filter(counts);
-            Some((tenant.clone(), causes.find_map(|cause| frequent(kinds, cause, &window))?))
+            let of_application = Cause::ALL.into_iter().filter(|cause| *cause != Cause::PersonalLogin);
+            let found: Vec<_> = of_application.filter_map(|cause| frequent(kinds, cause, &window)).collect();
+            let serious = found.first().filter(|(kind, _)| kind.cause.can_alert());
+            let commonest =
+                found.iter().max_by_key(|(kind, count)| (kind.sqlstate != IN_FAILED_TRANSACTION, *count));
+            let (kind, _) = serious.or(commonest.filter(|_| self.mostly_fails(tenant)))?;
+            Some((tenant.clone(), (*kind).clone()))
         });
         Failing { tenants: tenants.collect(), is_behind: self.is_behind(now) }
     }
@@ -227,13 +233,13 @@ impl ErrorLog {
     }
 }
 
-/// If the errors of a cause are frequent, returns their most frequent kind.
-fn frequent(kinds: &Kinds, cause: Cause, window: &Range<Stamp>) -> Option<ErrorKind> {
+/// If the errors of a cause are frequent, returns their most frequent kind and its count.
+fn frequent<'a>(kinds: &'a Kinds, cause: Cause, window: &Range<Stamp>) -> Option<(&'a ErrorKind, u64)> {
     let recent =
         || kinds.iter().filter(|(kind, series)| kind.cause == cause && series.last() >= window.start);
     let in_window = |series: &Series| series.during(window).map(|(_, count)| count).sum::<u64>();
-    let (kind, _) = recent().max_by_key(|(_, series)| in_window(series))?;
-    is_frequent(cause, recent().flat_map(|(_, series)| series.during(window))).then(|| kind.clone())
+    let commonest = recent().map(|(kind, series)| (kind, in_window(series))).max_by_key(|(_, count)| *count);
+    commonest.filter(|_| is_frequent(cause, recent().flat_map(|(_, series)| series.during(window))))
 }
 
 /// Whether the buckets of the window hold enough errors of this cause.

@@ -2,7 +2,7 @@
 
 mod ages;
 mod errors;
-mod locks;
+mod member_alerts;
 mod sequences;
 mod writes;
 
@@ -131,8 +131,8 @@ pub fn conditions(
         credential(state, tenant, terms, now),
         schema(state, tenant),
         operation(state, tenant),
-        locks::add_to(load(tenant, fresh), state, tenant),
-        writes::add_wraparound(upkeep(fresh), state, tenant),
+        load(state, tenant, fresh),
+        writes::add_wraparound(upkeep(state, tenant, fresh), state, tenant),
         intact(state, tenant, fresh, now),
         backups(state, tenant, now),
         storage(state, tenant, fresh, now),
@@ -380,7 +380,7 @@ fn operation(state: &State, tenant: &Tenant) -> Condition {
     }
 }
 
-fn load(tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
+fn load(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
     let Some(stats) = stats else {
         return condition("load", Grade::Unknown, "no recent statistics");
     };
@@ -396,10 +396,10 @@ fn load(tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
     let is_near = u64::from(*connections) * 100 > u64::from(connections_max) * 85;
     let is_long = *oldest_transaction_s >= TRANSACTION_WARNING_S;
     let grade = if is_near || is_long { Grade::Warning } else { Grade::Good };
-    condition("load", grade, message)
+    member_alerts::add_to_load(condition("load", grade, message), state, tenant)
 }
 
-fn upkeep(stats: Option<&DatabaseMeasurements>) -> Condition {
+fn upkeep(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
     let Some(stats) = stats else {
         return condition("upkeep", Grade::Unknown, "no recent statistics");
     };
@@ -424,7 +424,7 @@ fn upkeep(stats: Option<&DatabaseMeasurements>) -> Condition {
     if stats.deadlocks > 0 {
         message.push(format!("{} deadlocks overall", stats.deadlocks));
     }
-    condition("upkeep", grade, message.join(", "))
+    member_alerts::add_to_upkeep(condition("upkeep", grade, message.join(", ")), state, tenant)
 }
 
 fn ago(now: Stamp, then: Stamp) -> String {

@@ -15,6 +15,7 @@ const EXHAUSTED: &str =
 const DUPLICATE: &str =
     r#"23505|_bt_check_unique|duplicate key value violates unique constraint "ward_pkey""#;
 const TIMEOUT: &str = "57014|ProcessInterrupts|canceling statement due to statement timeout";
+const CANCELLED: &str = "57014|ProcessInterrupts|canceling statement due to user request";
 
 fn tenant() -> TenantId {
     TenantId::from_random(1)
@@ -59,7 +60,7 @@ fn an_error_is_named_by_its_sqlstate_and_object() {
         (EXHAUSTED, "sequence, 2200H sequence exhausted: sequence event_id_seq"),
         (DUPLICATE, "constraint, 23505 unique violation: constraint ward_pkey"),
         (TIMEOUT, "timeout, 57014 statement timeout"),
-        ("57014|ProcessInterrupts|canceling statement due to user request", "other, 57014 statement cancelled"),
+        (CANCELLED, "other, 57014 statement cancelled"),
         (r#"23502|ExecConstraints|null value in column "n" of relation "t" violates not-null constraint"#, "not_null, 23502 not-null violation: column t.n"),
         (r#"23503|ri_ReportViolation|insert or update on table "t" violates foreign key constraint "t_p_fkey""#, "constraint, 23503 foreign key violation: constraint t_p_fkey"),
         (r#"23514|ExecFindPartition|no partition of relation "t" found for row"#, "schema, 23514 missing partition: table t"),
@@ -161,35 +162,53 @@ fn a_failing_tenant_has_an_alert_and_a_warning_and_a_silent_agent_ends_neither()
 }
 
 #[test]
-fn any_error_makes_a_tenant_fail_if_half_of_its_transactions_have_it_but_raises_no_alert() {
+fn if_half_of_the_transactions_fail_any_error_warns_and_all_but_a_unique_violation_alert() {
+    const RANGE: &str = "22003|int84|integer out of range";
+    const FOLLOWING: &str = "25P02|exec_simple_query|current transaction is aborted";
     let world = TestCluster::hospital();
     let (group, own) = (&world.state.groups[&name("vn-1")], &world.state.tenants[&tenant()]);
-    for (transactions_per_error, is_failing) in [(1, true), (2, true), (3, false)] {
+    // The errors and the transactions of each second, the SQLSTATE in the warning, and whether there is an alert.
+    let cases: [(&[&str], u64, Option<&str>, bool); 8] = [
+        (&[DUPLICATE], 1, Some("23505"), false),
+        (&[DUPLICATE], 2, Some("23505"), false),
+        (&[DUPLICATE], 3, None, false),
+        (&[RANGE], 2, Some("22003"), true),
+        (&[RANGE], 3, None, false),
+        (&[CANCELLED], 1, Some("57014"), true),
+        (&[DUPLICATE, RANGE, RANGE], 3, Some("22003"), true),
+        (&[RANGE, FOLLOWING, FOLLOWING], 1, Some("22003"), true),
+    ];
+    for (errors, transactions, sqlstate, has_alert) in cases {
         let (mut log, mut now) = (ErrorLog::default(), Stamp(START));
         for second in 0..60 {
             now = Stamp(START + second * 1_000);
-            log.add(&tenant(), now, &logged(DUPLICATE), &Allowlist::default(), Vec::new());
-            log.note_transactions(&tenant(), second * transactions_per_error, now);
+            for line in errors {
+                log.add(&tenant(), now, &logged(line), &Allowlist::default(), Vec::new());
+            }
+            log.note_transactions(&tenant(), second * transactions, now);
         }
         log.advance(now, now);
-        assert_eq!(Vec::from_iter(log.violated_keys(&tenant(), now)), ["ward_pkey"]);
+        assert_eq!(log.violated_keys(&tenant(), now).contains("ward_pkey"), errors.contains(&DUPLICATE));
         let (mut reports, mut evaluation) = (FailingReports::default(), AlertEvaluation::default());
         reports.insert(name("vn-1"), log.failing(now), now);
-        assert_eq!(reports.check(group, own, now).unwrap().failing.is_some(), is_failing);
+        let failing = reports.check(group, own, now).unwrap().failing;
+        assert_eq!(failing.as_deref().map(|text| &text[..5]), sqlstate, "{errors:?}");
         alert_rules::errors::evaluate(&mut evaluation, &world.state, &reports, now);
-        assert!(evaluation.wrong.is_empty());
+        assert_eq!(evaluation.wrong.len(), usize::from(has_alert), "{errors:?}");
     }
 }
 
 #[test]
-fn a_timeout_keeps_the_ids_of_its_latest_statements() {
-    let mut log = ErrorLog::default();
-    for query_id in [1, 2, 3, 4, -5, 0, 3] {
-        let error = LoggedError { query_id, ..logged(TIMEOUT) };
-        log.add(&tenant(), Stamp(START), &error, &Allowlist::default(), Vec::new());
+fn a_timeout_or_a_cancellation_keeps_the_ids_of_its_latest_statements() {
+    for line in [TIMEOUT, CANCELLED] {
+        let mut log = ErrorLog::default();
+        for query_id in [1, 2, 3, 4, -5, 0, 3] {
+            let error = LoggedError { query_id, ..logged(line) };
+            log.add(&tenant(), Stamp(START), &error, &Allowlist::default(), Vec::new());
+        }
+        let counts = log.since(&tenant(), Stamp(0));
+        assert_eq!(log.query_ids(&tenant(), &counts[0].kind), [3, -5, 4, 2]);
     }
-    let counts = log.since(&tenant(), Stamp(0));
-    assert_eq!(log.query_ids(&tenant(), &counts[0].kind), [3, -5, 4, 2]);
 }
 
 #[test]

@@ -41,6 +41,18 @@ fn raise(world: &mut TestCluster, report: Report) -> String {
     all.join("\n").replace(tenant(1).as_str(), "ID")
 }
 
+/// The grades of one condition of the first two tenants.
+fn grades(world: &TestCluster, condition: &str) -> [Grade; 2] {
+    let (state, now) = (&world.state, Stamp(world.now));
+    let stats = DatabaseMeasurements { at: now, ..DatabaseMeasurements::default() };
+    [1, 2].map(|number| {
+        let (liveness, limits) = (AgentLiveness::default(), AgeLimits { credential_ms: 0 });
+        let all =
+            health::conditions(state, &state.tenants[&tenant(number)], &liveness, Some(&stats), limits, now);
+        all.iter().find(|one| one.name == condition).unwrap().grade
+    })
+}
+
 fn holding(kind: HolderKind, xid_age: u64, held_s: u64) -> Holders {
     let one = VacuumHolder {
         holder: Holder { kind, id: "7".to_owned(), activity: Activity::Idle },
@@ -67,15 +79,18 @@ fn a_long_lock_wait_names_the_blocker_and_lowers_only_that_tenants_grade() {
         "LongLockWait: Sessions of tenant cho-ray have waited a minute for a lock on member vn-1 of group vn-1: \
          the root blocker is pid 4711 (a service, idle in transaction)."
     );
-    let (state, now) = (&world.state, Stamp(world.now));
-    let stats = DatabaseMeasurements { at: now, ..DatabaseMeasurements::default() };
-    let grades = [1, 2].map(|number| {
-        let (liveness, limits) = (AgentLiveness::default(), AgeLimits { credential_ms: 0 });
-        let all =
-            health::conditions(state, &state.tenants[&tenant(number)], &liveness, Some(&stats), limits, now);
-        all.iter().find(|one| one.name == "load").unwrap().grade
-    });
-    assert_eq!(grades, [Grade::Warning, Grade::Good]);
+    assert_eq!(grades(&world, "load"), [Grade::Warning, Grade::Good]);
+}
+
+#[test]
+fn idle_transactions_and_a_holder_of_vacuum_lower_only_that_tenants_grades() {
+    let mut holders = holding(HolderKind::Service, 5, 1_800);
+    holders.vacuum[0].database = tenant(1).to_string();
+    let databases = [(tenant(1), Load { idle_transactions: 3, ..Load::default() })].into();
+    let mut world = world();
+    raise(&mut world, Report { databases, ..report(holders) });
+    assert_eq!(grades(&world, "load"), [Grade::Warning, Grade::Good]);
+    assert_eq!(grades(&world, "upkeep"), [Grade::Warning, Grade::Good]);
 }
 
 #[test]

@@ -162,6 +162,11 @@ fn each_usage_alert_is_raised_at_its_threshold() {
             reports(|r| load_of(r, 1).oldest_transaction_s = 1_800),
             "LongTransaction vn-1: ID has a transaction that is over 30 minutes old",
         ),
+        (reports(|r| load_of(r, 1).idle_transactions = 2), ""),
+        (
+            reports(|r| load_of(r, 1).idle_transactions = 3),
+            "LongTransaction vn-1: ID has several sessions that are idle in transactions over 2 minutes old",
+        ),
     ] {
         let raised = evaluate(&reports, NOW).wrong.into_values();
         let raised: String =

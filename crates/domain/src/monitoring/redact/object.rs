@@ -11,7 +11,8 @@ const NAME_BYTES_MAX: usize = 63;
 enum Holds {
     /// A name from the catalog, or a word that SQL's grammar allows only as a name.
     Name,
-    /// Usually a name. But in `WHERE name = "Lan"` and `'Lan'::regclass`, PostgreSQL reads a value as a name.
+    /// Usually a name. But in `WHERE name = "Lan"`, `WHERE name = Lan (1)` and `'Lan'::regclass`, PostgreSQL reads a
+    /// value as a name.
     NameOrValue,
 }
 
@@ -41,7 +42,7 @@ const FORMS: [(&str, &str, &str, Holds); 25] = [
     ("42703", "column {} does not exist", "column", Holds::Name),
     ("42704", r#"type "{}" does not exist"#, "type", Holds::NameOrValue),
     ("42804", r#"column "{}" is of type "#, "column", Holds::Name),
-    ("42883", "function {}(", "function", Holds::Name),
+    ("42883", "function {}(", "function", Holds::NameOrValue),
     ("42P01", r#"relation "{}" does not exist"#, "table", Holds::NameOrValue),
     ("55P03", r#"could not obtain lock on *relation "{}""#, "table", Holds::Name),
 ];

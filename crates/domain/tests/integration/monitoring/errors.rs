@@ -68,7 +68,7 @@ fn an_error_is_named_by_its_sqlstate_and_object() {
         (r#"42703|checkInsertTargets|column "c" of relation "t" does not exist"#, "schema, 42703 missing column: column t.c"),
         (r#"42703|errorMissingColumn|column "Phone" does not exist"#, "schema, 42703 missing column: column Phone"),
         (r#"42P01|parserOpenTable|relation "s.gone" does not exist"#, "schema, 42P01 missing table: table s.gone"),
-        ("42883|ParseFuncOrColumn|function f(integer) does not exist", "schema, 42883 missing function or operator: function f"),
+        ("42883|ParseFuncOrColumn|function Phone(integer) does not exist", "schema, 42883 missing function or operator: function Phone"),
         ("0A000|RevalidateCachedQuery|cached plan must not change result type", "schema, 0A000 outdated prepared statement"),
         ("42501|aclcheck_error|permission denied for table số", "permission, 42501 permission denied: table số"),
         (r#"42501|ExecWithCheckOptions|new row violates row-level security policy for table "t""#, "constraint, 42501 row-level security violation: table t"),
@@ -92,6 +92,15 @@ fn a_name_that_may_be_a_value_is_never_shown_however_often_it_recurs() {
     }
     let cast = r#"42P01|RangeVarGetRelidExtended|relation "nguyen" does not exist"#;
     assert_eq!(shown(logged(cast), 50), "schema, 42P01 missing table: table #");
+    // The values `Lan (1)`, `Lan 'x'`, `Lan.Vu (1)` and `lan.vu@example.com`, pasted into a statement without quotes.
+    for line in [
+        "42883|ParseFuncOrColumn|function lan(integer) does not exist",
+        r#"42704|typenameType|type "lan" does not exist"#,
+        r#"3F000|get_namespace_oid|schema "lan" does not exist"#,
+        r#"42P01|errorMissingRTE|missing FROM-clause entry for table "lan""#,
+    ] {
+        assert!(!shown(logged(line), 50).contains("lan"), "{line}");
+    }
     let line = column("nickname");
     let typed = LoggedError { is_personal: true, ..logged(&line) };
     assert_eq!(shown(typed, 9), "personal_login, 42703 missing column: column #");

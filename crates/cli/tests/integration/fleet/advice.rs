@@ -40,7 +40,8 @@ async fn advice_and_an_ending_sequence_are_reported_until_a_migration_repairs_th
     app.roll_out(&[("V2__advice.sql", remedies.as_str()), ("V3__widen.sql", widen)], "", 0, &[])?;
     app.expect("tenant advice hue", 0, &["tenants checked: 1 of 1"])?;
     let indexes = app.admin.json("tenant advice --channel clinic", 0)?.to_string();
-    ensure!(!indexes.contains("unindexed_foreign_key") && !indexes.contains("by_room"), "{indexes}");
+    ensure!(!indexes.contains("unindexed_foreign_key") && indexes.contains("the last hour"), "{indexes}");
+    app.expect_sql("hue", "SELECT count(*) FROM pg_indexes WHERE indexname = 'by_room'", "0").await?;
     app.eventually("tenant status hue", |status| status.to_string().contains("none is near its end")).await?;
     fleet.shutdown().await
 }

@@ -13,6 +13,8 @@ pub use self::summary::{Advice, EXAMPLES_MAX, Merged, PER_KIND_MAX, Scope, Summa
 
 /// The capability that an agent reports if it can check its tenants for advice.
 pub const CAPABILITY: &str = "advice";
+/// No index is called unused for this long after a migration, which may have built the index.
+pub const NEW_INDEX_MS: u64 = 3_600_000;
 
 /// The kinds of problem, in the order in which they are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

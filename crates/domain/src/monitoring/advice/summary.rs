@@ -44,8 +44,8 @@ pub struct Summary {
 pub struct Scope<'a> {
     /// `None` if only one tenant was asked for.
     pub channel: Option<&'a Name>,
-    /// Whether every tenant of a channel was checked on every server that may run its queries. Only then is an index
-    /// called unused.
+    /// Whether every tenant of a channel was checked on every server that may run its queries, and none was migrated
+    /// within [`NEW_INDEX_MS`](super::NEW_INDEX_MS). Only then is an index called unused.
     pub is_complete: bool,
 }
 
@@ -204,7 +204,7 @@ fn remedy(finding: &Finding, observed_s: u64) -> &'static str {
         Kind::IndexBloat => "Rebuild the table's indexes, which blocks neither reads nor writes.",
         Kind::DuplicateIndex => "Drop the duplicate in a migration.",
         Kind::UnusedIndex if observed_s < OBSERVED_ENOUGH_S => {
-            "Check again when the statistics cover a week. If the index is still unused then, drop it in a migration."
+            "The index may be new, or a weekly job may need it. Drop it in a migration after a week without use."
         }
         Kind::UnusedIndex => "Drop the index in a migration, unless the index is new or a rare job needs it.",
     }

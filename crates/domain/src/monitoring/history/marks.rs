@@ -75,8 +75,8 @@ pub fn of_group(state: &State, group: &Name, since: Stamp, is_shown: impl Fn(&Te
     marks
 }
 
-/// For each of the tenants, the last event that gave it a new database or a new primary. The statistics on the use of
-/// its indexes cannot be older than that event.
+/// For each of the tenants, the last event that gave it a new database, a new primary or a new schema version. The use
+/// of its indexes is known only since that event, because PostgreSQL does not record when an index was built.
 pub fn statistics_starts(state: &State, tenants: &[&Tenant]) -> Vec<Stamp> {
     let mut by_tenant = operations(state, Stamp(0));
     let mut starts = Vec::new();
@@ -84,10 +84,18 @@ pub fn statistics_starts(state: &State, tenants: &[&Tenant]) -> Vec<Stamp> {
         let events = by_tenant.remove(&tenant.id).unwrap_or_default();
         let own = timeline(state, tenant, events, Stamp(0)).into_iter().map(|placed| placed.mark);
         let all = own.chain(promotions(state, &tenant.placement.group, Stamp(0), Stamp(u64::MAX)));
-        let resets = all.filter(|mark| mark.kind != Kind::Rollout).map(|mark| mark.ended);
-        starts.push(resets.fold(tenant.created, Stamp::max));
+        starts.push(all.map(|mark| mark.ended).fold(tenant.created, Stamp::max));
     }
     starts
+}
+
+/// Whether any of the tenants was migrated at or after `since`.
+pub fn any_migrated_since(state: &State, tenants: &[&Tenant], since: Stamp) -> bool {
+    let mut by_tenant = operations(state, since);
+    tenants.iter().any(|&tenant| {
+        let events = by_tenant.remove(&tenant.id).unwrap_or_default();
+        timeline(state, tenant, events, since).iter().any(|placed| placed.mark.kind == Kind::Rollout)
+    })
 }
 
 /// What happened to a tenant's database.

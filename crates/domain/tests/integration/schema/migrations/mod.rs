@@ -6,5 +6,6 @@ pub mod exec;
 pub mod fixture;
 pub mod golden;
 pub mod histories;
+mod indexes;
 mod new_tenants;
 mod rollouts;

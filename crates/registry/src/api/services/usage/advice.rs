@@ -11,7 +11,7 @@ use reeve_domain::monitoring::advice::{self, PER_KIND_MAX, Scope, Summary};
 use reeve_domain::monitoring::history::marks;
 use reeve_domain::schema::migration::migrate::is_in_use;
 use reeve_domain::values::Name;
-use reeve_domain::{State, Tenant, schema};
+use reeve_domain::{Stamp, State, Tenant, schema};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -158,6 +158,7 @@ fn response(
     let has_readers = |answer: &&Answer<'_>| {
         state.external_server(answer.group).is_some_and(|external| !external.readers.is_empty())
     };
+    let new_since = Stamp(wall().0.saturating_sub(advice::NEW_INDEX_MS));
     let why_incomplete = match (channel, answers.iter().find(has_readers)) {
         (None, _) => tenants.first().map(|tenant| {
             format!(
@@ -170,7 +171,8 @@ fn response(
             "their use on the provider's replicas of group {} is not available",
             answer.group.name
         )),
-        (Some(_), None) => None,
+        (Some(_), None) => marks::any_migrated_since(state, tenants, new_since)
+            .then(|| "a migration of the last hour may have built them".to_owned()),
     };
     let scope = Scope { channel, is_complete: why_incomplete.is_none() };
     response.advice = summary.advice(state, scope).into_iter().map(convert::advice).collect();

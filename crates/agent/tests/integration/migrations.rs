@@ -248,7 +248,12 @@ async fn an_error_includes_the_file_line_and_reason_but_no_row_data() {
             "EXTENSION",
             "002_x.sql:2: extension floor_plans is not installed",
         ),
-        ("CREATE EXTENSION dblink;".to_owned(), "EXTENSION", "002_x.sql:1: extension dblink is not allowed"),
+        (
+            "CREATE EXTENSION dblink;".to_owned(),
+            "EXTENSION",
+            "002_x.sql:1: extension dblink cannot be allowed",
+        ),
+        ("CREATE EXTENSION postgres_fdw;".to_owned(), "EXTENSION", "postgres_fdw cannot be allowed"),
         ("ALTER TABLE ward ENABLE ROW LEVEL SECURITY;".to_owned(), "UNUSABLE", "on public.ward"),
         ("SET ROLE NONE; CREATE SCHEMA own; CREATE TABLE own.t ();".to_owned(), "UNUSABLE", "login lacks"),
     ];

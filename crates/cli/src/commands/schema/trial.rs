@@ -65,8 +65,8 @@ pub(super) async fn verdict_on_push(session: &Session, id: &str) -> Result<(), F
 fn remedy(reason: &str) -> String {
     let hint = match reason {
         "EXTENSION" => {
-            ". isolation.extensions replaces the default list, so name every extension of your files, and restart the \
-             agent. For `reeve dev`, start it with REEVE_AGENT_ISOLATION__EXTENSIONS='[\"plpgsql\", \"NAME\"]'"
+            ". If the extension can be allowed, name every extension of your files in isolation.extensions, which \
+             replaces the default list, and restart the agent. For `reeve dev`, start it with REEVE_AGENT_ISOLATION__EXTENSIONS='[\"plpgsql\", \"NAME\"]'"
         }
         // An undefined function, object or schema.
         "42883" | "42704" | "3F000" => {

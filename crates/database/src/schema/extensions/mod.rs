@@ -119,6 +119,15 @@ async fn check(
     if extension.name == "pg_cron" {
         return Err(refused(ABOUT_PG_CRON.to_owned()));
     }
+    // These extensions create a foreign data wrapper, which the isolation check reports even if they are allowed.
+    if (extension.name == "dblink" || extension.name.ends_with("_fdw")) && !allowed.contains(&extension.name)
+    {
+        return Err(refused(format!(
+            "extension {} cannot be allowed, because it reaches outside the tenant's database (isolation rule F13); \
+             remove it, and let the application read the outside data",
+            extension.name
+        )));
+    }
     let query = sqlx::query_as(AVAILABLE).bind(&extension.name).bind(extension.cascade);
     let needed: Vec<(String, bool, Option<String>)> = query.fetch_all(session).await?;
     let Some((_, _, fixed_schema)) = needed.first() else {

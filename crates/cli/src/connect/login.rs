@@ -91,11 +91,20 @@ fn sql_session(session: &Session) -> Option<Session> {
     Some(Session::new(globals, NodesArgs { nodes }))
 }
 
+/// How clients verify the tenant's server. Returns `None` if the caller cannot resolve the tenant.
+pub(crate) async fn verification(session: &Session, target: &Target) -> Option<Verify> {
+    resolve(session, target).await.ok().map(|resolution| Verify::of(&resolution.server_ca_pem))
+}
+
+async fn resolve(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
+    match TenantId::parse(&target.tenant) {
+        Ok(_) => resolve_id(session, target).await,
+        Err(_) => resolve_claim(session, target).await,
+    }
+}
+
 async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
-    let resolution = match TenantId::parse(&target.tenant) {
-        Ok(_) => resolve_id(session, target).await?,
-        Err(_) => resolve_claim(session, target).await?,
-    };
+    let resolution = resolve(session, target).await?;
     let Some(primary) = &resolution.write else {
         let what = format!("{} has no database server to connect to", resolution.slug);
         let fix = format!("`reeve tenant status {}` says why", resolution.slug);

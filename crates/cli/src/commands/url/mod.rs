@@ -51,15 +51,21 @@ impl Show for UrlOutput {
 }
 
 pub async fn run(args: Url, session: &Session) -> Result<(), Failure> {
+    let is_for_prisma = matches!(args.format, syntax::Format::Prisma);
+    if is_for_prisma && login::verification(session, &args.target).await == Some(Verify::Ca) {
+        return Err(no_url_for_prisma());
+    }
     let login = match args.personal.create(session, &args.target).await? {
+        // An auditor may not resolve tenants, and learns only from the login how the server is verified.
+        Some(personal) if is_for_prisma && personal.login.verify == Verify::Ca => {
+            personal.release(session).await;
+            personal.login
+        }
         Some(personal) => personal.login,
         None => login::fetch(session, &args.target).await?,
     };
-    let is_for_prisma = matches!(args.format, syntax::Format::Prisma);
     if is_for_prisma && login.verify == Verify::Ca {
-        let why = "this tenant's server is verified by its CA alone, and Prisma's connector verifies either the host name too or nothing";
-        let failure = Failure::usage("there is no URL for Prisma", why);
-        return Err(failure.fix("use Reeve's Node package with Prisma, or connect Prisma to `reeve pool`"));
+        return Err(no_url_for_prisma());
     }
     // Prisma's connector reads only the first certificate of `sslcert`. Its OpenSSL reads all of `SSL_CERT_FILE`.
     let has_several_cas = |pem: String| pem.matches("-----BEGIN CERTIFICATE-----").count() > 1;
@@ -75,4 +81,10 @@ pub async fn run(args: Url, session: &Session) -> Result<(), Failure> {
         OutputFormat::Table | OutputFormat::Wide => session.out(&database_url),
         _ => session.print(&UrlOutput { database_url }),
     }
+}
+
+fn no_url_for_prisma() -> Failure {
+    let why = "this tenant's server is verified by its CA alone, and Prisma's connector verifies either the host name too or nothing";
+    Failure::usage("there is no URL for Prisma", why)
+        .fix("use Reeve's Node package with Prisma, or connect Prisma to `reeve pool`")
 }

@@ -70,9 +70,10 @@ async fn each_kind_of_certificate_serves_a_tenant_and_only_its_own_ca_is_trusted
         write(&app, name, "An").await?;
         app.expect(&format!("backup create {name}"), 0, &[])?;
     }
+    app.expect("url nameless --read-only --reason test --format prisma", 2, &["reeve pool"])?;
+    app.expect("db-login ls", 0, &["no open logins"])?;
     app.expect("url dotted --read-only --reason test", 0, &["@localhost.:", "sslmode=verify-full"])?;
     app.expect("url nameless --read-only --reason test", 0, &["sslmode=verify-ca"])?;
-    app.expect("url nameless --read-only --reason test --format prisma", 2, &["reeve pool"])?;
     app.expect("group get nameless", 0, &["verified by its CA alone"])?;
 
     let token = app.admin.json("enrollment-token create --name pool", 0)?;

@@ -1,4 +1,6 @@
-//! An open transaction that holds a lock, uncommitted rows and temporary files, against real PostgreSQL.
+//! Open transactions that hold a lock, uncommitted rows, temporary files or a whole pool, against real PostgreSQL.
+
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
@@ -46,5 +48,30 @@ async fn a_blocker_is_named_although_its_waiters_time_out_and_its_disk_use_is_sh
     holder.rollback().await?;
     ensure!(readers.await?.is_ok());
     case.eventually("alert ls", |alerts| !alerts.to_string().contains("LongLockWait")).await?;
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pool_that_stays_idle_in_transactions_raises_an_alert() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    let case = Channel::new(&fleet, "shop", &[("V1__patient.sql", PATIENT)]).await?;
+    case.onboard("vn", &["leaky"]).await?;
+    let pool = case.pool("leaky").await?;
+    let mut leaked = Vec::new();
+    for _ in 0..3 {
+        let mut transaction = pool.begin().await?;
+        sqlx::raw_sql("SELECT FROM patient").execute(&mut *transaction).await?;
+        leaked.push(transaction);
+    }
+    // The alert is about transactions of this age.
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    case.eventually("alert ls", |alerts| alerts.to_string().contains("idle in transactions")).await?;
+    case.eventually("tenant status leaky", |status| status.to_string().contains("stay open too long"))
+        .await?;
+
+    for transaction in leaked {
+        transaction.rollback().await?;
+    }
+    case.eventually("alert ls", |alerts| !alerts.to_string().contains("LongTransaction")).await?;
     fleet.shutdown().await
 }

@@ -28,6 +28,34 @@ async fn a_migration_that_breaks_the_application_pauses_its_rollout_and_raises_a
     fleet.shutdown().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overflow_or_a_cancellation_that_fails_every_request_raises_an_alert() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
+    {
+        let app = Channel::new(&fleet, "ward", &[("1_ward.sql", WARD)]).await?;
+        app.onboard("vn", &["hue", "vinh"]).await?;
+        let (hue, vinh) = (app.pool("hue").await?, app.pool("vinh").await?);
+        let cancelled = "SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(9) FROM bed";
+        let mut alerts = [String::new(), String::new()];
+        for _ in 0..90 {
+            for _ in 0..10 {
+                ensure!(hue.execute("UPDATE ward SET beds = 2147483648").await.is_err());
+                ensure!(vinh.execute(cancelled).await.is_err());
+            }
+            alerts[0] = app.admin.json("alert ls --tenant hue", 0)?.to_string();
+            alerts[1] = app.admin.json("alert ls --tenant vinh", 0)?.to_string();
+            if alerts.iter().all(|found| found.contains("ApplicationErrors")) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        ensure!(alerts[0].contains("22003 number out of range"), "{alerts:?}");
+        ensure!(alerts[1].contains("57014 statement cancelled"), "{alerts:?}");
+        app.expect("tenant errors vinh", 0, &["pg_cancel_backend"])?;
+    }
+    fleet.shutdown().await
+}
+
 async fn ordinary_errors_are_counted_without_values(app: &Channel<'_>, pool: &PgPool) -> Result<()> {
     for _ in 0..30 {
         ensure!(pool.execute("INSERT INTO ward VALUES (1, 1, 'Planted Value')").await.is_err());

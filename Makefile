@@ -6,7 +6,7 @@ reeve := $(CARGO_TARGET_DIR)/debug/reeve
 override POSTGRES := $(value POSTGRES)
 export POSTGRES
 
-.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-move bench-policy bench-rest bench-node bench-rollout alerts deny buf docs site package check-install
+.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-monitoring bench-move bench-policy bench-rest bench-node bench-rollout alerts deny buf docs site package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -104,6 +104,10 @@ bench-keys: setup ## compare resolve latency during a rotation of the root key w
 bench-mask: setup ## compare the time of a masked copy with a plain one; ARGS is the number of patients and of rounds
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-mask.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
+
+bench-monitoring: setup ## measure a flood of errors, and the checks of 1,000 tenants; ARGS is the number of tenants, of rounds and of seconds
+	@scripts/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench_monitoring.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-policy: setup ## compare resolves and writes under 100 policies with none; ARGS is the number of rounds and the seconds of each
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent

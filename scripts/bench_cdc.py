@@ -63,7 +63,7 @@ def timed(*command: str) -> float:
 
 def create_tenant(slug: str, channel: str) -> str:
     """Returns its database."""
-    run("reeve", "tenant", "create", slug, "--region", "vn", "--channel", channel)
+    run("reeve", "tenant", "create", slug, "--region", "vn", "--channel", channel, "--quiet")
     return str(json.loads(run("reeve", "tenant", "get", slug, "-o", "json"))["id"])
 
 

@@ -42,14 +42,14 @@ def fleet(*flags: str) -> Iterator[Path]:
                 process.terminate()
 
 
-def onboard(numbers: range, channel: str) -> float:
+def onboard(numbers: range, channel: str, at_once: int = AT_ONCE) -> float:
     """Returns the seconds that all of them took."""
 
     def create(number: int) -> None:
-        run("reeve", "tenant", "create", f"{channel}-{number}", "--region", "vn", "--channel", channel)
+        run("reeve", "tenant", "create", f"{channel}-{number}", "--region", "vn", "--channel", channel, "--quiet")
 
     began = time.monotonic()
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(at_once) as pool:
         list(pool.map(create, numbers))
     return time.monotonic() - began
 

@@ -41,8 +41,10 @@ const STATE: &str = "SELECT split_part(current_setting('server_version'), ' ', 1
     ARRAY[count(*), count(*) FILTER (WHERE state = 'idle'), count(*) FILTER (WHERE state LIKE 'idle in%'), \
         current_setting('max_connections')::bigint, (SELECT max(age(datfrozenxid)) FROM pg_database)] \
     FROM pg_stat_activity WHERE backend_type = 'client backend'";
-const IDENTITY: &str =
-    "SELECT system_identifier::text, timeline_id::bigint FROM pg_control_system(), pg_control_checkpoint()";
+/// Aurora refuses `pg_control_checkpoint()` unless its `wal_level` is `logical`.
+const IDENTITY: &str = "SELECT system_identifier::text, \
+    CASE WHEN to_regproc('aurora_version') IS NULL THEN (pg_control_checkpoint()).timeline_id ELSE 0 END::bigint \
+    FROM pg_control_system()";
 const MAY_READ_IDENTITY: &str = "SELECT has_function_privilege('pg_control_system()', 'EXECUTE') \
     AND has_function_privilege('pg_control_checkpoint()', 'EXECUTE')";
 

@@ -73,9 +73,12 @@ pub const ALL: [Imitation; 7] = [
     Imitation {
         name: "aurora",
         heading: "Aurora",
-        // A replica refuses to report its WAL position.
+        // A replica refuses to report its WAL position. By default, every instance refuses to report its checkpoint.
         setup: "CREATE ROLE rds_superuser IN ROLE pg_monitor, pg_signal_backend, pg_read_all_data ADMIN customer; \
             CREATE FUNCTION pg_catalog.aurora_version() RETURNS text RETURN '17.4.0'; \
+            ALTER FUNCTION pg_control_checkpoint() RENAME TO real_control_checkpoint; \
+            CREATE FUNCTION pg_catalog.pg_control_checkpoint(OUT redo_lsn pg_lsn, OUT timeline_id int) LANGUAGE plpgsql \
+                AS $$ BEGIN RAISE 'wal_level must be set to logical' USING ERRCODE = '55000'; END $$; \
             REVOKE EXECUTE ON FUNCTION pg_last_wal_replay_lsn() FROM PUBLIC",
         has_reader: true,
         ..STOCK

@@ -88,6 +88,16 @@ impl RoleMap {
     }
 }
 
+/// The flag that maps `name` to `role`, for pasting into a shell. Like SQL, the flag folds a name to lower case unless
+/// the name is in double quotes.
+pub fn flag(name: &str, role: &str) -> String {
+    if name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-.".contains(c)) {
+        return format!("--role {name}={role}");
+    }
+    let name = name.replace(char::is_control, "?").replace('\'', r"'\''");
+    format!(r#"--role '"{name}"={role}'"#)
+}
+
 pub(crate) fn is_of_supabase(name: &str) -> bool {
     OF_SUPABASE.contains(&name) || name.starts_with("supabase_")
 }

@@ -7,7 +7,7 @@ use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
 use crate::Error;
 use crate::error::clip;
-use crate::roles::{Role, RoleMap, is_of_supabase};
+use crate::roles::{Role, RoleMap, flag, is_of_supabase};
 
 const ROLES: &str = "remove it, or map each of its roles with --role NAME=application (or reader, owner or none); \
     Reeve creates each tenant's roles";
@@ -92,7 +92,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
     }
     if let Some((clause, role)) = foreign_role(words, map) {
         map.add(&role, Role::Owner);
-        let (clause, advice) = describe(clause, &clip(&role, 40));
+        let (clause, advice) = describe(clause, &clip(&role, 63));
         let what = format!("{clause} names the role {}, which a tenant does not have", clip(&role, 63));
         return Err(Error::at(path, statement.line, what, advice));
     }
@@ -107,8 +107,8 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
 
 /// The clause's name, and the advice for an unmapped role in that clause.
 fn describe(clause: Clause, role: &str) -> (&'static str, String) {
-    let as_owner = format!("map it with --role {role}=owner");
-    let as_any = format!("map it with --role {role}=application (or reader, owner or none)");
+    let as_owner = format!("map it with {}", flag(role, "owner"));
+    let as_any = format!("map it with {} (or reader, owner or none)", flag(role, "application"));
     match clause {
         Clause::Owner(name) => (name, format!("{as_owner}, or give pg_dump --no-owner --no-privileges")),
         Clause::Grantee(name) => (name, format!("{as_any}, or give pg_dump --no-privileges")),

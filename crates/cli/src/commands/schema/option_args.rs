@@ -97,3 +97,16 @@ impl OptionArgs {
         options
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flag_that_a_message_advises_maps_its_role_when_it_is_pasted() {
+        for name in ["app", "app-ro", "AppUser", "Report-RO", "ward staff", "o'neil", "$app", "bác_sĩ"] {
+            let words = shlex::split(&reeve_schema::roles::flag(name, "reader")).unwrap();
+            assert_eq!((words.len(), role(&words[1])), (2, Ok((name.to_owned(), "reader".to_owned()))));
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_client::v1;
-use reeve_schema::roles::{Role, RoleMap};
+use reeve_schema::roles::{Role, RoleMap, flag};
 use reeve_schema::{Action, Folder, RoleNote, STATISTICS, lint, syntax_errors};
 use serde::Serialize;
 
@@ -133,7 +133,7 @@ pub(super) fn about_roles(
                 }
                 RoleNote::WiderOwner(role) => {
                     let failure = Failure::usage(place, format!("{role} cannot own a view or a function; the object would belong to the tenant's owner role instead, and run with that role's privileges"));
-                    return Err(failure.fix(format!("if that is acceptable, push with --role {role}=owner")));
+                    return Err(failure.fix(format!("if that is acceptable, push with {}", flag(role, "owner"))));
                 }
                 RoleNote::PartialGrant => "this grants the application only some privileges, but automatic grants add the others; to give it only the privileges that the files grant, push with --grants stated".to_owned(),
                 RoleNote::RevokesColumn => "revoking a privilege on a column has no effect while the application has \
@@ -146,7 +146,7 @@ pub(super) fn about_roles(
                 RoleNote::SetsDatabase => "skipped: give a setting of the database with --database-setting NAME=VALUE, or with --search-path".to_owned(),
                 RoleNote::Skipped => "skipped: Reeve sets the attributes, settings and members of a tenant's roles, and their privileges on the database".to_owned(),
                 RoleNote::GrantsCreate => "CREATE on a schema is not granted: only migrations create objects".to_owned(),
-                RoleNote::Unmapped(role) => format!("this block names the role {0}, which a tenant does not have; map it with --role {0}=application (or reader, owner or none)", role.escape_debug()),
+                RoleNote::Unmapped(role) => format!("this block names the role {}, which a tenant does not have; map it with {} (or reader, owner or none)", role.escape_debug(), flag(role, "application")),
             };
             places.entry(warning).or_default().push(place);
         }
@@ -165,8 +165,10 @@ fn name_in_text(name: &str, roles: &RoleMap) -> String {
          test a privilege with has_table_privilege(), and move grants into a migration"
     );
     if roles.get(name) == Some(Role::Owner) {
-        warning +=
-            &format!(". If your application connected as {name}, also push with --role {name}=application");
+        warning += &format!(
+            ". If your application connected as {name}, also push with {}",
+            flag(name, "application")
+        );
     }
     warning
 }

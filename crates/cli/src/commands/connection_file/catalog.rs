@@ -120,7 +120,12 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
 /// file, so libpq can find the next primary among the hosts that the file lists.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
-        resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());
+        let known = known.get(&resolution.tenant_id);
+        resolution.write = known.and_then(|known| known.write.clone());
+        // Keep the numbers that belong to that address, so that PgBouncer's entry changes only with the next primary.
+        if let Some(known) = known {
+            (resolution.placement_number, resolution.epoch) = (known.placement_number, known.epoch);
+        }
     }
     resolution
 }
@@ -181,8 +186,10 @@ mod tests {
         let mut roll = TenantCatalog::default();
         roll.take(delta(1, vec![tenant("a", State::Active, 1)], &[]));
         for (changing_primary, listed) in [(true, 1), (false, 0)] {
-            let closed = v1::Resolution { write: None, changing_primary, ..tenant("a", State::Active, 1) };
+            let closed =
+                v1::Resolution { write: None, changing_primary, epoch: 2, ..tenant("a", State::Active, 1) };
             roll.take(delta(2, vec![closed], &[]));
+            assert!(roll.serving(&[]).iter().all(|one| one.epoch == 0));
             assert_eq!(seen(&roll).len(), listed);
         }
     }

@@ -10,6 +10,12 @@ const RESERVED: &str = "pgbouncer";
 const FIRST_LINE: &str =
     ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:\n";
 
+/// Ends a new server connection if the server is a standby, as a former primary is while DNS still points to it.
+/// PgBouncer ignores errors of a `connect_query`, but treats an ended session as a failed login, and tries again after
+/// `server_login_retry`. Only the login role may end its session, so the query leaves the session's default role.
+const REFUSE_STANDBY: &str = "SET LOCAL ROLE NONE; \
+    SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) WHERE pg_catalog.pg_is_in_recovery()";
+
 /// The format of a `[databases]` section.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
@@ -45,8 +51,11 @@ fn entry(one: &ServingTenant<'_>, _: &Path) -> Result<String, UnsupportedValue> 
     if of.slug == RESERVED {
         return Err(UnsupportedValue("slug"));
     }
+    // At a reload, PgBouncer replaces the server connections of each entry that has changed. The comment changes the
+    // entry when a new primary has the same address as the former one.
+    let on_connect = format!("/* placement {}, epoch {} */ {REFUSE_STANDBY}", of.placement_number, of.epoch);
     Ok(format!(
-        "{} = host={} port={} dbname={} user={} password={}\n",
+        "{} = host={} port={} dbname={} user={} password={} connect_query='{on_connect}'\n",
         of.slug,
         quoted("host", &write.host)?,
         write.port,

@@ -82,6 +82,8 @@ mod tests {
             slug: slug.into(),
             database: "t_01".into(),
             role: "t_01_a".into(),
+            placement_number: 2,
+            epoch: 3,
             ..Default::default()
         };
         let write = v1::Endpoint { host: host.into(), port: 5432, ..Default::default() };
@@ -99,7 +101,9 @@ mod tests {
             ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:
 ;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/it's/reeve.crt
 ;; auth_type = hba\n;; auth_hba_file = /etc/it's/reeve.hba\n
-[databases]\ncho-ray = host='db.example' port=5432 dbname='t_01' user='t_01_a' password='it''s'\n";
+[databases]\ncho-ray = host='db.example' port=5432 dbname='t_01' user='t_01_a' password='it''s' \
+connect_query='/* placement 2, epoch 3 */ SET LOCAL ROLE NONE; \
+SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) WHERE pg_catalog.pg_is_in_recovery()'\n";
         let found = written(pgbouncer_ini::SHAPE, "cho-ray", "db.example", "it's");
         assert_eq!(found.unwrap(), pgbouncer);
     }

@@ -38,9 +38,22 @@ struct Routes {
     /// Increases each time the file changes.
     generation: u64,
     targets: BTreeMap<String, Target>,
+    /// Each tenant's placement number and epoch.
+    epochs: BTreeMap<String, (u64, u64)>,
     changing_primary: BTreeSet<String>,
     /// The tenants in `changing_primary` that are in the switch of an online move.
     switching: BTreeSet<String>,
+}
+
+impl Routes {
+    /// Whether the tenant's primary has changed since `before`. After a provider's failover, the address is the same
+    /// and only the epoch differs.
+    fn has_new_primary(&self, before: &Routes, slug: &str) -> bool {
+        let (Some(old), Some(new)) = (before.targets.get(slug), self.targets.get(slug)) else {
+            return false;
+        };
+        (&old.host, old.port, before.epochs.get(slug)) != (&new.host, new.port, self.epochs.get(slug))
+    }
 }
 
 /// PgBouncer's state at the last check: the generation of the file that it has loaded, and the tenants that still have
@@ -74,6 +87,8 @@ impl Link {
         self.routes.send_modify(|routes| {
             routes.generation += u64::from(has_file_changed);
             routes.targets = listed.iter().filter_map(target).collect();
+            routes.epochs =
+                listed.iter().map(|of| (of.slug.clone(), (of.placement_number, of.epoch))).collect();
             routes.changing_primary = changing.map(|tenant| tenant.slug.clone()).collect();
             routes.switching = switching(listed).collect();
         });
@@ -253,8 +268,7 @@ impl Follower<'_> {
             // Track the tenant's connections to its former primary, except after the switch of an online move. In a
             // switch, the old server has already closed those connections.
             let has_switched = self.loaded.switching.contains(slug);
-            let before = self.loaded.targets.get(slug).filter(|_| !has_switched);
-            if before.is_some_and(|before| (&before.host, before.port) != (&target.host, target.port)) {
+            if !has_switched && routes.has_new_primary(&self.loaded, slug) {
                 self.moved.entry(slug.clone()).or_insert_with(Instant::now);
             }
         }
@@ -277,5 +291,34 @@ impl Follower<'_> {
         let is_idle = self.moved.is_empty() && self.loaded.changing_primary.is_empty();
         self.applied.send_replace(Applied { generation: self.loaded.generation, with_old_connections });
         Ok(if is_idle { IDLE_PERIOD } else { BUSY_PERIOD })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn routes(host: &str, placement_number: u64, epoch: u64, role: &str) -> Routes {
+        let tenant = v1::Resolution {
+            slug: "a".into(),
+            role: role.into(),
+            placement_number,
+            epoch,
+            write: Some(v1::Endpoint { host: host.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        let link = Link { routes: watch::Sender::default(), applied: watch::channel(Applied::default()).1 };
+        link.publish(&[&tenant], true);
+        link.routes.send_replace(Routes::default())
+    }
+
+    #[test]
+    fn a_new_address_placement_or_epoch_is_a_new_primary_but_a_rotation_is_not() {
+        let before = routes("db", 1, 1, "t_a");
+        for after in [routes("other", 1, 1, "t_a"), routes("db", 2, 1, "t_a"), routes("db", 1, 2, "t_a")] {
+            assert!(after.has_new_primary(&before, "a"));
+        }
+        assert!(!routes("db", 1, 1, "t_b").has_new_primary(&before, "a"));
+        assert!(!before.has_new_primary(&Routes::default(), "a"));
     }
 }

@@ -2,15 +2,16 @@
 //! replica, or runs a later major version of PostgreSQL.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::provider::{self, ACCOUNT, ExternalAddress, Provider};
-use reeve_local::{Builder, Fleet, tenants, until};
-use sqlx::ConnectOptions;
+use reeve_local::{Builder, Fleet, free_ports, tenants, until};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{ConnectOptions, Row};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -168,6 +169,54 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     app.expect("tenant move leaves --to ext", 0, &[])?;
     expect_names(&app, "leaves", "An").await?;
     drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pool_refuses_a_standby_and_leaves_the_former_primary_at_the_same_address() -> Result<()> {
+    let provider = Provider::start(provider::Options { replica: true, ..Default::default() }).await?;
+    let replica = provider.replica().context("no replica")?;
+    let name = Name::of(&provider).await?;
+    let fleet = name.fleet(Fleet::builder(), provider.address()).await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard(REGION, &["pooled"]).await?;
+    wait_replayed(&provider).await?;
+    let token = app.admin.json("enrollment-token create --name pool", 0)?;
+    let (port, identity) = (free_ports(1)?[0], tempfile::tempdir()?);
+    let pool = tokio::process::Command::new(env!("CARGO_BIN_EXE_reeve"))
+        .args(["pool", "--listen", &port.to_string(), "--set", "query_wait_timeout=3"])
+        .env("REEVE_NODES", fleet.addresses().join(","))
+        .env("REEVE_IDENTITY", identity.path().join("identity"))
+        .env("REEVE_JOIN_TOKEN", token["token"].as_str().context("no token")?)
+        .env("REEVE_POOL_PASSWORD", "of-the-pool")
+        .env_remove("REEVE_CONTEXT")
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port);
+    let options =
+        options.username("app").password("of-the-pool").database("pooled").ssl_mode(PgSslMode::Disable);
+    // Returns a session through the pool, if it is on the server with this port.
+    let session_on = async |server: u16| -> Result<Option<sqlx::PgConnection>> {
+        let mut session = options.connect().await?;
+        let row = sqlx::raw_sql("SELECT inet_server_port()").fetch_one(&mut session).await?;
+        Ok((row.try_get::<i32, _>(0)? == i32::from(server)).then_some(session))
+    };
+    let primary = provider.postgres().port();
+    // This session occupies the pool's only server connection, so the next session needs a new one.
+    let mut held = until("the pool", TIMEOUT, async || session_on(primary).await).await?;
+
+    name.point_to(replica.port());
+    ensure!(!matches!(session_on(replica.port()).await, Ok(Some(_))), "the pool used a standby");
+
+    replica.ask("postgres", "SELECT pg_promote()").await?;
+    // End the agent's sessions on the former primary, so that the agent finds the new one.
+    let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+               WHERE backend_type = 'client backend' AND usename !~ '^t_' AND pid <> pg_backend_pid()";
+    provider.sql("postgres", end).await?;
+    is_ended(&mut held).await?;
+    until("the new primary", TIMEOUT, async || session_on(replica.port()).await).await?;
+    drop((pool, app));
     fleet.shutdown().await
 }
 

@@ -160,48 +160,66 @@ async fn serve(
     let silent = |_| Error::retry("CONNECTION", "it does not answer");
     let identifier = external.health().system_identifier;
     timeout(TIMEOUT, check_origin(server, &identifier)).await.map_err(silent)??;
-    let is_current = timeout(TIMEOUT, is_current(external, server, awaited)).await;
-    // If the lag query fails, treat the reader as up to date.
-    let is_current = !matches!(is_current, Ok(Ok(false)));
+    // A reader that gets no new clients may still have sessions, so poll those whatever its lag.
+    let lag = check_lag(external, server, awaited).await;
     while began.elapsed() < LOGIN_EVERY {
         timeout(TIMEOUT, sweep(external, server)).await.map_err(silent)??;
-        *external.reader().usable.lock() = is_current.then(|| server.clone());
+        *external.reader().usable.lock() = lag.is_ok().then(|| server.clone());
         sleep(PERIOD).await;
     }
-    match is_current {
-        true => Ok(()),
-        false => Err(Error::retry("STANDBY_BEHIND", "it is more than 30 s behind")),
-    }
+    lag
 }
 
-/// A position in the writer's WAL, the time when it was read, and how often the writer had started by then.
-type Position = (String, Instant, u32);
+/// The bounds of a snapshot on the writer, which the reader must reach within `LAG_MAX`.
+#[derive(Clone, Copy)]
+struct Position {
+    xmin: i64,
+    xmax: i64,
+    read_at: Instant,
+    /// How often the writer had started by then.
+    starts: u32,
+}
 
-/// Whether the reader is up to date. To count as up to date, the reader must replay the WAL position in `awaited`
-/// within `LAG_MAX`. Once the reader reaches that position, `awaited` is set to the writer's current position.
-async fn is_current(
+/// Fails if the reader is too far behind, or if its lag cannot be measured. Once the reader reaches `awaited`, sets
+/// `awaited` to the writer's current position.
+async fn check_lag(
     external: &External,
     server: &Server,
     awaited: &mut Option<Position>,
-) -> Result<bool, Error> {
-    // Aurora's replicas share the writer's storage, and refuse the query for their position.
-    if server.provider() == "aurora" {
-        return Ok(true);
+) -> Result<(), Error> {
+    let not_checked = |error: Error| error.of("its lag cannot be checked");
+    let (xmin, xmax) = snapshot_bounds(server).await.map_err(not_checked)?;
+    let starts = external.starts();
+    let former = awaited.filter(|position| position.starts == starts);
+    // After a long stall, the reader counts as current only once it has also reached a recent position.
+    let is_late = former.is_some_and(|position| position.read_at.elapsed() >= LAG_MAX);
+    if former.is_none_or(|position| xmin >= position.xmin && xmax >= position.xmax) {
+        *awaited = match snapshot_bounds(external.observer()).await {
+            Ok((xmin, xmax)) => Some(Position { xmin, xmax, read_at: Instant::now(), starts }),
+            Err(error) if error.is_permanent() => return Err(not_checked(error)),
+            // Keep the reader in use, because reads could not go to a writer that is down.
+            Err(error) => {
+                if awaited.is_some() {
+                    warn!(%error, "the reader endpoint's lag is not checked until the writer answers");
+                }
+                None
+            }
+        };
     }
-    let mut is_current = true;
-    if let Some((lsn, since, _)) = awaited.as_ref().filter(|(.., starts)| *starts == external.starts()) {
-        let query = sqlx::query_scalar("SELECT pg_last_wal_replay_lsn() >= $1::pg_lsn").bind(lsn);
-        let has_reached: bool = query.fetch_one(server).await?;
-        if !has_reached {
-            return Ok(since.elapsed() < LAG_MAX);
-        }
-        // After a long stall, the reader counts as current only once it has also reached a recent position.
-        is_current = since.elapsed() < LAG_MAX;
+    match is_late {
+        true => Err(Error::retry("STANDBY_BEHIND", "it is more than 30 s behind")),
+        false => Ok(()),
     }
-    let query = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
-    let lsn = query.fetch_one(external.observer()).await?;
-    *awaited = Some((lsn, Instant::now(), external.starts()));
-    Ok(is_current)
+}
+
+/// The `xmin` and `xmax` of a new snapshot. Both advance as transactions end, and on a replica as it replays their
+/// ends. They are used instead of WAL positions, which Aurora does not report. The query uses no transaction ID.
+async fn snapshot_bounds(server: &Server) -> Result<(i64, i64), Error> {
+    let query = sqlx::query_as::<_, (i64, i64)>(
+        "SELECT pg_snapshot_xmin(s)::text::bigint, pg_snapshot_xmax(s)::text::bigint FROM pg_current_snapshot() s",
+    );
+    let bounds = timeout(TIMEOUT, query.fetch_one(server)).await;
+    Ok(bounds.map_err(|_| Error::retry("CONNECTION", "it does not answer"))??)
 }
 
 async fn check_origin(server: &Server, writers_identifier: &str) -> Result<(), Error> {

@@ -67,6 +67,8 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     let builder = Fleet::builder().direct().nodes(1).regions([REGION, OWN_REGION]);
     let (provider, mut fleet) =
         tokio::try_join!(Provider::start(options), builder.own_groups([OWN_REGION]).start())?;
+    // As on Aurora, the agent must measure the reader's lag without its WAL position.
+    provider.sql("postgres", "REVOKE EXECUTE ON FUNCTION pg_last_wal_replay_lsn() FROM PUBLIC").await?;
     let name = Name::of(&provider).await?;
     let address = ExternalAddress { port: name.port, ..provider.address() };
     fleet.add_external_agent(AGENT, REGION, GROUP, &address).await?;

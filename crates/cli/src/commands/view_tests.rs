@@ -195,6 +195,10 @@ fn groups_show_their_primary_and_how_full_they_are() {
         capacity: 200,
         ..Default::default()
     };
+    let external = v1::Group { external: Some(Default::default()), ..given.clone() };
+    let external = crate::commands::group::views::Group::from(external);
+    assert_eq!(external.members[0].lag_bytes, None);
+    assert!(external.members_page().plain().ends_with("not checked"));
     let listed = Groups { groups: vec![given.into()], freshness: Freshness::of(freshness()) };
     let expected = "\
 GROUP  REGION  CLASS   ACCESS  PRIMARY  READY  DATABASES  EPOCH

@@ -44,7 +44,7 @@ pub struct Member {
     pub endpoints: Vec<Endpoint>,
     pub postgres_version: String,
     pub last_seen_ms: Option<u64>,
-    /// `None` while the member's state is unknown.
+    /// `None` while the member's state is unknown, and in an external group, whose members run no server.
     pub lag_bytes: Option<u64>,
     /// Whether the registry has recorded that the member's agent sends no heartbeats.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -63,6 +63,11 @@ pub struct Endpoint {
 
 impl From<v1::Group> for Group {
     fn from(group: v1::Group) -> Group {
+        let is_external = group.external.is_some();
+        let member = |member: v1::Member| {
+            let member = Member::from(member);
+            Member { lag_bytes: member.lag_bytes.filter(|_| !is_external), ..member }
+        };
         Group {
             policy: GroupPolicy::from(&group),
             external: ExternalServer::of(&group),
@@ -75,7 +80,7 @@ impl From<v1::Group> for Group {
             offline_limit_ms: group.offline_limit.map(ago_ms),
             offline_services: group.offline_services,
             primary: group.primary,
-            members: group.members.into_iter().map(Member::from).collect(),
+            members: group.members.into_iter().map(member).collect(),
             databases: group.databases,
             capacity: group.capacity,
         }
@@ -142,6 +147,7 @@ impl Group {
     }
 
     pub fn members_page(&self) -> Page {
+        let no_lag = if self.external.is_some() { "not checked" } else { "unknown" };
         let row = |member: &Member| {
             let role = if member.name == self.primary { "primary" } else { "standby" };
             let endpoint = member.endpoints.first().map(ToString::to_string);
@@ -152,7 +158,7 @@ impl Group {
                 endpoint.unwrap_or_default(),
                 member.postgres_version.clone(),
                 member.last_seen_ms.map(|ms| format!("{ms} ms")).unwrap_or_default(),
-                member.lag_bytes.map_or_else(|| "unknown".to_owned(), bytes),
+                member.lag_bytes.map_or_else(|| no_lag.to_owned(), bytes),
             ]
         };
         table(

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use reeve_database::backoff::Backoff;
 use reeve_database::roles::admin_option;
+use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server, shared};
 use reeve_host::handle::ServerHealth;
 use sqlx::{Connection, PgConnection};
@@ -212,7 +213,7 @@ impl Monitor {
         let mut refusal = match self.refusal.take() {
             Some(refusal) => refusal,
             None => match self.open().await {
-                Err(error) if error.code() == WRONG_PASSWORD => Refusal::new(&self.settings),
+                Err(error) if error.code() == WRONG_PASSWORD => Refusal::new(&self.server, &self.settings),
                 opened => return opened,
             },
         };
@@ -270,11 +271,17 @@ impl Monitor {
 }
 
 impl Refusal {
-    fn new(settings: &ExternalSettings) -> Refusal {
+    /// Records that a login with the current password of `server` has just failed.
+    fn new(server: &Server, settings: &ExternalSettings) -> Refusal {
+        let mut logins = Backoff::between(LOGIN_PAUSE_MIN, LOGIN_PAUSE_MAX);
+        logins.note(Instant::now());
         Refusal {
-            tried: None,
+            tried: match &server.connector().transport {
+                Transport::Tls { password, .. } => Some(password.clone()),
+                Transport::Socket(_) => None,
+            },
             why: refused(settings),
-            logins: Backoff::between(LOGIN_PAUSE_MIN, LOGIN_PAUSE_MAX),
+            logins,
             reads: Backoff::between(READ_PAUSE_MIN, READ_PAUSE_MAX),
         }
     }
@@ -341,4 +348,36 @@ fn refused(settings: &ExternalSettings) -> String {
 
 fn no_answer() -> Error {
     Error::retry("CONNECTION", "the server does not answer")
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_database::server::capabilities::Capabilities;
+    use reeve_database::server::connector::{Connector, Programs};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn after_a_refusal_only_a_changed_password_is_tried_at_once() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let settings = ExternalSettings { password_file: Some(file.path().to_owned()), ..Default::default() };
+        for (saved, is_tried) in [("refused", false), ("changed", true)] {
+            std::fs::write(file.path(), saved).unwrap();
+            let connector = Connector {
+                transport: Transport::Tls {
+                    host: "db.invalid".to_owned(),
+                    ca: "/ca.crt".into(),
+                    verify: settings.verify(),
+                    password: Zeroizing::new("refused".to_owned()),
+                },
+                port: 5432,
+                account: "reeve".to_owned(),
+                major: 17,
+                programs: Programs { bin_dir: Default::default(), run_as: None },
+            };
+            let server = Server::new(connector, Capabilities::of_superuser(17));
+            let mut refusal = Refusal::new(&server, &settings);
+            assert_eq!(refusal.is_worth_trying(&server, &settings).await, is_tried, "{saved}");
+        }
+    }
 }

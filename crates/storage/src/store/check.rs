@@ -2,7 +2,7 @@
 
 use object_store::{ObjectStoreExt, PutMode};
 
-use super::{Reason, Store, StoreError};
+use super::{Backend, Reason, Store, StoreError};
 use crate::backup::delete_folder;
 
 const CONTENT: &str = "written by `reeve backup store add`\n";
@@ -14,7 +14,7 @@ impl Store {
     /// With `multipart`, it also tests a multipart upload, which base backups use.
     pub async fn check(&self, name: &str, multipart: bool) -> Result<(), StoreError> {
         let object = format!("{name}/object");
-        self.put_text(&object, CONTENT).await.map_err(doing("write"))?;
+        self.put_text(&object, CONTENT).await.map_err(|error| self.explain_write(error))?;
         let checked = self.check_requests(name, multipart).await;
         let deleted = delete_folder(self, name).await.map_err(doing("delete"));
         checked.and(deleted)?;
@@ -28,6 +28,16 @@ impl Store {
     pub async fn put_text(&self, name: &str, text: &'static str) -> Result<(), StoreError> {
         let put = self.objects().put(&self.path(name), text.into()).await;
         put.map(drop).map_err(|error| StoreError::of_store(&error))
+    }
+
+    /// S3 gives the same error for a missing permission and for a missing header that the bucket's policy requires.
+    fn explain_write(&self, error: StoreError) -> StoreError {
+        let mut error = doing("write")(error);
+        let lacks_header = matches!(&self.backend, Backend::S3(bucket) if !bucket.requests_encryption);
+        if error.reason == Reason::Denied && lacks_header {
+            error.what += "; if the bucket's policy requires encryption, add --sse-kms-key-id or --sse-s3";
+        }
+        error
     }
 
     async fn check_requests(&self, name: &str, multipart: bool) -> Result<(), StoreError> {
@@ -70,4 +80,30 @@ fn doing(what: &str) -> impl Fn(StoreError) -> StoreError {
 
 fn unusable(why: &str) -> StoreError {
     StoreError::new(Reason::Other, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Location, S3Settings};
+
+    #[tokio::test]
+    async fn a_denied_write_without_an_encryption_header_names_the_flags() {
+        let key = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(key.path(), "key").unwrap();
+        for (reason, sse_s3, names_flags) in
+            [(Reason::Denied, false, true), (Reason::Denied, true, false), (Reason::Full, false, false)]
+        {
+            let settings = S3Settings {
+                endpoint: "http://127.0.0.1:9".to_owned(),
+                access_key_file: key.path().to_owned(),
+                secret_key_file: key.path().to_owned(),
+                sse_s3,
+                ..S3Settings::default()
+            };
+            let store = Store::open(&Location::parse("s3://backups/reeve").unwrap(), &settings).unwrap();
+            let error = store.explain_write(StoreError::new(reason, "refused"));
+            assert_eq!(error.what.contains("--sse-kms-key-id or --sse-s3"), names_flags, "{error}");
+        }
+    }
 }

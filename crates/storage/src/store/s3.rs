@@ -31,6 +31,9 @@ pub(super) struct Bucket {
     builder: Arc<AmazonS3Builder>,
     transport: Transport,
     pub(super) object_lock: Arc<OnceLock<ObjectLock>>,
+    /// Whether uploads carry a header for server-side encryption.
+    #[cfg(feature = "backup")]
+    pub(super) requests_encryption: bool,
 }
 
 /// A multipart upload that was started and neither completed nor aborted.
@@ -75,6 +78,8 @@ impl Bucket {
             builder: Arc::new(builder),
             transport,
             object_lock: Arc::default(),
+            #[cfg(feature = "backup")]
+            requests_encryption: settings.sse_s3 || !settings.sse_kms_key_id.is_empty(),
         })
     }
 

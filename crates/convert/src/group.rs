@@ -1,6 +1,7 @@
 //! Converts regions, groups, members and endpoints.
 
 use reeve_domain::group::external::features::{self, FeatureSupport, Level};
+use reeve_domain::group::external::handover;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, silence, updates};
 use reeve_domain::{Stamp, State};
@@ -32,6 +33,18 @@ fn member_state(state: &State, group: &Group, member: &Member, is_current: bool)
         MemberStatus::Ready => v1::member::State::Ready,
         MemberStatus::Down => v1::member::State::Down,
     }
+}
+
+/// Why an agent of an external group cannot use the server, or else why it could not take over as a spare.
+fn member_problem(state: &State, group: &Group, member: &Member, is_current: bool) -> String {
+    let reported = member.facts.external.as_ref().map_or("", |server| server.problem.as_str());
+    if is_current && !reported.is_empty() {
+        return reported.to_owned();
+    }
+    let is_known = is_current || member.status == MemberStatus::Joining || state.is_silent(&member.name);
+    let obstacle = handover::stored_obstacle(state, group, member);
+    let obstacle = obstacle.filter(|_| is_known && member.name != group.primary);
+    obstacle.map(|why| format!("it {why}")).unwrap_or_default()
 }
 
 fn feature(row: FeatureSupport) -> v1::FeatureSupport {
@@ -66,10 +79,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             priority: member.priority.map(u32::from),
             programs_replaced: updates::is_outdated(member),
             silent: state.is_silent(&member.name),
-            problem: (member.facts.external.as_ref())
-                .filter(|_| is_current)
-                .map(|server| server.problem.clone())
-                .unwrap_or_default(),
+            problem: member_problem(state, group, member, is_current),
         }
     });
     let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);

@@ -60,6 +60,7 @@ pub fn database(
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {
             Some("page checksums and amcheck are the provider's responsibility")
         }
+        _ if member.never_reported(state).is_some() => Some("its agent has not reported since it joined"),
         _ if !member.facts.steps.contains(CAPABILITY) => Some("its agent is too old, and must be upgraded"),
         _ if report.is_none() => Some("its agent does not report"),
         Some(check) if check.error.is_some() => check.error.as_deref(),

@@ -254,7 +254,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     if group.fenced {
         return Err(tenant.wrong_state("its group is fenced; see `reeve group get`"));
     }
-    check_agents(group)?;
+    check_agents(state, group)?;
     let own = || of_group(state, &group.name, at).filter(|login| login.owner == actor);
     let for_tenant = own().filter(|login| login.tenant == tenant.id).count();
     if for_tenant >= PER_TENANT_MAX || own().count() >= PER_GROUP_MAX {
@@ -290,10 +290,10 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
 /// Fails if any agent in the group is too old to support these logins. If the server of such an agent became the
 /// primary, the agent would report the logins' PostgreSQL roles as isolation findings and would never remove the
 /// roles.
-fn check_agents(group: &Group) -> Result<(), Refusal> {
+fn check_agents(state: &State, group: &Group) -> Result<(), Refusal> {
     let mut members = group.members.iter();
     match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
-        Some(old) => Err(Refusal::AgentTooOld { agent: old.name.clone(), step: CAPABILITY.to_owned() }),
+        Some(old) => Err(old.refusal_for(state, CAPABILITY)),
         None => Ok(()),
     }
 }

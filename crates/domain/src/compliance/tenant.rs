@@ -262,7 +262,9 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
     let one = |member: &Member| {
         let name = &member.name;
         let mut alerts = kinds.iter().filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
-        if !member.facts.steps.contains(reports::CAPABILITY) {
+        if let Some(why) = member.never_reported(state) {
+            (Outcome::NotChecked, why)
+        } else if !member.facts.steps.contains(reports::CAPABILITY) {
             (Outcome::Failed, format!("the agent of {name} is too old to record anything"))
         } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
             (Outcome::Failed, format!("{name} has the alert {}", open.kind.name()))

@@ -78,6 +78,24 @@ pub struct Member {
     pub priority: Option<u8>,
 }
 
+impl Member {
+    /// Explains a missing capability if the agent has never reported, and so may well have the capability. The text is
+    /// stored in refusals, so it is `None` while a node of release 0.3 may apply the same command.
+    pub fn never_reported(&self, state: &State) -> Option<String> {
+        let is_new_text = state.cluster.version >= version::RELEASE_0_4;
+        (is_new_text && self.status == MemberStatus::Joining)
+            .then(|| format!("agent {} has not reported since it joined; start it, or remove it", self.name))
+    }
+
+    /// The refusal for an agent that has not reported `capability`.
+    pub(crate) fn refusal_for(&self, state: &State, capability: &str) -> Refusal {
+        match self.never_reported(state) {
+            Some(why) => Refusal::field("group", why),
+            None => Refusal::AgentTooOld { agent: self.name.clone(), step: capability.to_owned() },
+        }
+    }
+}
+
 /// A member's status, as its agent last reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberStatus {
@@ -174,6 +192,19 @@ impl Group {
     /// Every member but the primary.
     pub fn standbys(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|m| m.name != self.primary)
+    }
+
+    /// Why the group cannot rely on `capability`, if any member lacks it. `purpose` follows the words "too old".
+    pub(crate) fn missing_capability(
+        &self,
+        state: &State,
+        capability: &str,
+        purpose: &str,
+    ) -> Option<String> {
+        let member = self.members.iter().find(|member| !member.facts.steps.contains(capability))?;
+        let agent = &member.name;
+        let too_old = || format!("agent {agent} is too old {purpose}; upgrade agent {agent}");
+        Some(member.never_reported(state).unwrap_or_else(too_old))
     }
 
     /// One member for each PostgreSQL server, starting with the primary. All agents of an external group share one

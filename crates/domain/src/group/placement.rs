@@ -150,7 +150,7 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(why) = needs.find_map(|feature| features::obstacle(state, name, feature)) {
         return Err(why);
     }
-    if let Some(why) = crate::tenant::limits::old_agent(group).filter(|_| quota.is_some()) {
+    if let Some(why) = crate::tenant::limits::old_agent(state, group).filter(|_| quota.is_some()) {
         return Err(why);
     }
     let has_settings = state.database_settings.contains_key(&tenant.id)

@@ -7,7 +7,11 @@
 use crate::machine::frozen_text::ORPHANED;
 
 /// Phrases as stored, and as shown.
-const PHRASES: [(&str, &str); 31] = [
+const PHRASES: [(&str, &str); 32] = [
+    (
+        "too old for a database with settings or large objects",
+        "too old for database settings, large objects, or a channel's search path, history table or options",
+    ),
     ("the closed source was not backed up", "the database on the former group was not backed up"),
     (
         "a deleted tenant can be restored only from a backup",

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Channel, Migration};
 use crate::group::Group;
+use crate::machine::state::State;
 use crate::tenant::database_settings::DatabaseSettings;
 
 /// An agent that reports this capability applies a channel's options, and can read the folder layouts that release 0.3
@@ -54,9 +55,7 @@ impl Channel {
 /// Returns the reason, if any, why a group cannot hold a tenant of this channel. If the channel has options, every
 /// agent of the group needs [`CAPABILITY`]. An older agent would ignore the options, and would then re-grant
 /// privileges that a migration file has revoked.
-pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
+pub(crate) fn obstacle(state: &State, channel: &Channel, group: &Group) -> Option<String> {
     channel.options()?;
-    let mut members = group.members.iter();
-    let agent = &members.find(|member| !member.facts.steps.contains(CAPABILITY))?.name;
-    Some(format!("agent {agent} is too old for the options of this channel; upgrade agent {agent}"))
+    group.missing_capability(state, CAPABILITY, "for the options of this channel")
 }

@@ -114,5 +114,6 @@ pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal
 /// Returns the reason, if any, why a group cannot hold a database that has settings. The group must support both
 /// per-database settings and the options of `channel`.
 pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
-    database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
+    database_settings::obstacle(state, group)
+        .or_else(|| options::obstacle(state, state.schemas.get(channel)?, group))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::group::Group;
 use crate::group::config::protected::VALUE_BYTES_MAX;
+use crate::machine::state::State;
 
 /// Maps each setting's lower-case name to its value, as `SHOW` prints it.
 pub type DatabaseSettings = BTreeMap<String, String>;
@@ -42,10 +43,6 @@ pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
 
 /// Why a group cannot hold a database that has settings or may have large objects. The standbys' agents are checked
 /// too. If a standby with an older agent were promoted, that agent would remove the settings.
-pub(crate) fn obstacle(group: &Group) -> Option<String> {
-    let mut members = group.members.iter();
-    let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;
-    Some(format!(
-        "agent {agent} is too old for a database with settings or large objects; upgrade agent {agent}"
-    ))
+pub(crate) fn obstacle(state: &State, group: &Group) -> Option<String> {
+    group.missing_capability(state, CAPABILITY, "for a database with settings or large objects")
 }

@@ -215,7 +215,7 @@ fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<
 }
 
 fn check_agents(state: &State, tenant: &Tenant, field: &str) -> Result<(), Refusal> {
-    match old_agent(state.group(&tenant.placement.group)?) {
+    match old_agent(state, state.group(&tenant.placement.group)?) {
         Some(why) => Err(Refusal::field(field, why)),
         None => Ok(()),
     }
@@ -223,12 +223,8 @@ fn check_agents(state: &State, tenant: &Tenant, field: &str) -> Result<(), Refus
 
 /// Why a group cannot apply a quota or a changed connection limit. The standbys' agents are checked too, because any
 /// standby may be promoted.
-pub(crate) fn old_agent(group: &Group) -> Option<String> {
-    let mut members = group.members.iter();
-    let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;
-    Some(format!(
-        "agent {agent} is too old to apply a quota or a changed connection limit; upgrade agent {agent}"
-    ))
+pub(crate) fn old_agent(state: &State, group: &Group) -> Option<String> {
+    group.missing_capability(state, CAPABILITY, "to apply a quota or a changed connection limit")
 }
 
 fn named(mut all: Vec<String>) -> String {

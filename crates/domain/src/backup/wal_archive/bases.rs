@@ -262,6 +262,9 @@ fn archive_for(state: &State, order: &Request) -> Result<ArchiveRef, Refusal> {
             group.region
         ),
         _ if !is_supported => {
+            if let Some(why) = group.primary_member().and_then(|primary| primary.never_reported(state)) {
+                return Err(Refusal::field("group", why));
+            }
             return Err(Refusal::AgentTooOld { agent: group.primary.clone(), step: CAPABILITY.to_owned() });
         }
         Some(archive) if order.job == Job::Create || !archive.bases.list.is_empty() => {

@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::ExternalGroup;
+use super::{CA_ONLY_LINE, ExternalGroup, ProviderCa};
 use crate::group::replication::commands::{Action, Manage};
 use crate::group::replication::{AUTOMATIC, Cause, HISTORY_MAX, Lsn, Promotion, Requester, Role, Transition};
 use crate::group::{Group, Member, MemberStatus, external};
@@ -81,6 +81,16 @@ pub fn obstacle(state: &State, group: &Group, spare: &Member, roles: &Roles) -> 
 
 /// Like [`obstacle`], but checks only State, not the roles that agents report.
 pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<String> {
+    find_obstacle(state, group, spare, |external| trust_difference(external, &group.primary, &spare.name))
+}
+
+/// `other_trust` describes a spare agent that verifies the server differently than the acting agent does.
+fn find_obstacle(
+    state: &State,
+    group: &Group,
+    spare: &Member,
+    other_trust: impl FnOnce(&ExternalGroup) -> String,
+) -> Option<String> {
     let external = state.external_groups.get(&group.name)?;
     let acting_ca = external.member_cas.get(&group.primary);
     let (wanted, found) = (&external.system_identifier, &spare.facts.system_identifier);
@@ -95,15 +105,36 @@ pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<S
                 "reaches another server: its system identifier is {found:?}, and the group's is {wanted:?}"
             )
         }
-        _ if acting_ca.is_some() && external.member_cas.get(&spare.name) != acting_ca => format!(
-            "trusts another CA than the acting agent {}; give both the same certificates in external.ca_file",
-            group.primary
-        ),
+        _ if acting_ca.is_some() && external.member_cas.get(&spare.name) != acting_ca => {
+            other_trust(external)
+        }
         _ if !group.is_promotable(&spare.name) => {
             "has priority 0; change that with `reeve group set-member`".to_owned()
         }
         MemberStatus::Ready => return None,
     })
+}
+
+/// Names the setting in which two agents differ. State holds only a hash of the spare agent's certificates and
+/// verification mode together, so the mode can be told apart only if the certificates are the same.
+fn trust_difference(external: &ExternalGroup, acting: &Name, spare: &Name) -> String {
+    let other_mode = external.ca.as_ref().and_then(|ca| {
+        let (pem, spares, actings) = match ca.pem.strip_suffix(CA_ONLY_LINE) {
+            Some(certificates) => (certificates.to_owned(), "full", "ca"),
+            None => (format!("{}{CA_ONLY_LINE}", ca.pem), "ca", "full"),
+        };
+        (external.member_cas.get(spare) == Some(&ProviderCa::of(pem).sha256)).then_some((spares, actings))
+    });
+    match other_mode {
+        Some((spares, actings)) => format!(
+            "has external.server_verify = \"{spares}\", and the acting agent {acting} has \"{actings}\"; \
+             give both the same value"
+        ),
+        None => format!(
+            "trusts another CA than the acting agent {acting}; give both the same certificates in \
+             external.ca_file, and the same external.server_verify"
+        ),
+    }
 }
 
 /// The target of a switchover: the spare agent in `named`, or else the usable spare agent with the highest priority.
@@ -186,7 +217,14 @@ fn hand_over(
 ) -> Result<Change, Refusal> {
     let (mut group, mut external) = parts(state, name)?;
     let target = spare(&group, "to", to)?;
-    if let Some(why) = stored_obstacle(state, &group, target) {
+    // This refusal is stored, so its wording is fixed.
+    let other_trust = |_: &ExternalGroup| {
+        format!(
+            "trusts another CA than the acting agent {}; give both the same certificates in external.ca_file",
+            group.primary
+        )
+    };
+    if let Some(why) = find_obstacle(state, &group, target, other_trust) {
         return Err(Refusal::field("to", format!("{to} {why}")));
     }
     if !external.follow(&target.facts) {

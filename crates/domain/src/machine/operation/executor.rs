@@ -72,11 +72,14 @@ impl Progress {
 
 /// Refuses a step that the agent has not reported as supported.
 pub fn check_supported(state: &State, agent: &Name, goal: Goal) -> Result<(), Refusal> {
-    let mut members = state.groups.values().flat_map(|group| &group.members);
-    if !goal.must_be_announced() || members.any(|m| m.name == *agent && supports(m, goal)) {
+    if !goal.must_be_announced() {
         return Ok(());
     }
-    Err(Refusal::AgentTooOld { agent: agent.clone(), step: goal.as_str().to_owned() })
+    match state.groups.values().flat_map(|group| &group.members).find(|member| member.name == *agent) {
+        Some(member) if supports(member, goal) => Ok(()),
+        Some(member) => Err(member.refusal_for(state, goal.as_str())),
+        None => Err(Refusal::AgentTooOld { agent: agent.clone(), step: goal.as_str().to_owned() }),
+    }
 }
 
 /// Whether a member's agent can run a step.

@@ -16,6 +16,7 @@ use crate::access::principal;
 use crate::audit;
 use crate::audit::store::verification;
 use crate::cluster::version::{RELEASE_0_3, RELEASE_0_4};
+use crate::group::external::handover;
 use crate::group::liveness::AgentLiveness;
 use crate::group::replication::failover;
 use crate::group::{Group, Member, MemberStatus};
@@ -251,7 +252,7 @@ fn instances<'a>(
         let is_external = state.is_external(&group.name);
         if member.name != group.primary {
             if is_external {
-                spare_agent(evaluation, group, member, is_silent);
+                spare_agent(evaluation, state, group, member, is_silent);
             } else if is_silent || is_down {
                 let what = if is_silent { "agent" } else { "PostgreSQL" };
                 let detail = format!("of group {}: its {what} does not answer", group.name);
@@ -290,7 +291,13 @@ fn instances<'a>(
 
 /// Evaluates a spare agent of an external group. If the acting agent cannot use the server either, the spare gets no
 /// alert, because the group's alert covers the problem.
-fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
+fn spare_agent(
+    evaluation: &mut AlertEvaluation,
+    state: &State,
+    group: &Group,
+    spare: &Member,
+    is_silent: bool,
+) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;
     let (agent, name) = (spare.name.as_str(), &group.name);
     if is_silent {
@@ -298,8 +305,8 @@ fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, 
         evaluation.say(Kind::SpareAgentDown, agent, detail);
     } else if is_down(spare) && group.primary_member().is_some_and(is_down) {
         evaluation.cannot_tell(Kind::SpareAgentDown, agent);
-    } else if is_down(spare) {
-        let detail = format!("of group {name}: {}", problem(spare));
+    } else if let Some(why) = handover::stored_obstacle(state, group, spare) {
+        let detail = format!("of group {name}: it {why}");
         evaluation.say(Kind::SpareAgentDown, agent, detail);
     }
 }

@@ -48,7 +48,9 @@ pub fn verdict(
     }
     let answer = |member: &Member| {
         if !member.facts.steps.contains(CAPABILITY) {
-            return Answer::NotChecked("its agent is too old".to_owned());
+            return Answer::NotChecked(
+                member.never_reported(state).unwrap_or_else(|| "its agent is too old".to_owned()),
+            );
         }
         if state.is_silent(&member.name) {
             return Answer::NotChecked("its agent does not report".to_owned());

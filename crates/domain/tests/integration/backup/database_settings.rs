@@ -82,6 +82,27 @@ fn only_harmless_settings_are_accepted_and_they_need_cluster_version_10() {
 }
 
 #[test]
+fn an_agent_that_has_never_reported_is_not_called_too_old() {
+    let mut world = cluster();
+    upgrade(&mut world, "vn-1");
+    let members = &mut world.state.groups.get_mut(&name("vn-1")).unwrap().members;
+    members.push(reeve_domain::group::Member {
+        name: name("late"),
+        status: reeve_domain::group::MemberStatus::Joining,
+        facts: Default::default(),
+        zone: None,
+        priority: None,
+    });
+    for (cluster_version, why) in [
+        (version::RELEASE_0_3, "agent late is too old"),
+        (version::RELEASE_0_4, "agent late has not reported"),
+    ] {
+        world.state.cluster.version = cluster_version;
+        assert_refused(world.backup(import(&world)), why);
+    }
+}
+
+#[test]
 fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
     let mut world = cluster();
     assert_refused(world.backup(import(&world)), "upgrade agent vn-1");

@@ -224,6 +224,42 @@ fn a_spare_on_another_server_never_takes_over() {
 }
 
 #[test]
+fn a_running_spare_that_cannot_take_over_raises_an_alert_with_the_reason() {
+    use reeve_domain::monitoring::alert::Kind;
+    use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
+    use reeve_domain::monitoring::health::AgeLimits;
+    use reeve_domain::tenant::counts::TenantCounts;
+
+    type Change = fn(&mut Facts);
+    let same: Change = |_| {};
+    let ca_only: Change = |facts| server(facts).server_ca_pem.push_str("Verify: ca\n");
+    let other_ca: Change = |facts| server(facts).server_ca_pem = "other".into();
+    let cases: [(Change, Change, Option<&str>); 6] = [
+        (same, same, None),
+        (other_ca, other_ca, None),
+        (same, ca_only, Some("server_verify = \"ca\", and the acting agent rds-1 has \"full\"")),
+        (ca_only, same, Some("server_verify = \"full\", and the acting agent rds-1 has \"ca\"")),
+        (same, other_ca, Some("another CA")),
+        (same, |facts| facts.system_identifier = "9".into(), Some("another server")),
+    ];
+    for (acting, spare, why) in cases {
+        let mut world = fleet();
+        world.report_external("rds-1", acting).outcome.unwrap();
+        world.report_external("rds-2", spare).outcome.unwrap();
+        let inputs = AlertInputs {
+            liveness: &world.liveness_of(&["eu-1", "rds-1", "rds-2"]),
+            stats: &Default::default(),
+            census: &TenantCounts::of(&world.state),
+        };
+        let found = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now)).wrong;
+        let alert = found.into_values().find(|alert| alert.kind == Kind::SpareAgentDown);
+        let detail = alert.map(|alert| alert.detail);
+        assert_eq!(detail.is_some(), why.is_some(), "{detail:?}");
+        assert!(detail.unwrap_or_default().contains(why.unwrap_or_default()), "{why:?}");
+    }
+}
+
+#[test]
 fn open_steps_resume_on_the_new_acting_agent() {
     let mut world = fleet();
     world.create(2, "bach-mai", "vn", None);

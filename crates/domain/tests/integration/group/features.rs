@@ -385,7 +385,7 @@ fn an_unusable_server_raises_one_alert_with_the_reason_that_the_agent_reported()
         });
         Vec::from_iter(found.map(|alert| (alert.kind, alert.detail)))
     };
-    let spare_down = "of group vn-2: the server does not answer".to_owned();
+    let spare_down = "of group vn-2: it cannot use the server".to_owned();
     assert_eq!(alerts(&world), [(Kind::SpareAgentDown, spare_down)]);
     measure(&mut world, &["pg_dump"], "the password was refused");
     let unusable = "agent vn-2: the password was refused".to_owned();

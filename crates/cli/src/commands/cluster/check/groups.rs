@@ -32,7 +32,7 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         // A fenced group without tenants needs no primary. A lost group remains in this state after its tenants have
         // been recovered to other groups.
         _ if group.fenced && group.databases == 0 => return None,
-        _ if group.external.is_some() => check_acting(acting?)?,
+        _ if group.external.is_some() => check_acting(acting?).or_else(|| check_spares(group))?,
         [only] if only.state == "down" => {
             (Level::Warning, "no_primary", "has no primary: its only member is down".to_owned())
         }
@@ -73,6 +73,14 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
         what: format!("group {name} {what}"),
         fix: format!("see `reeve group get {name}`"),
     })
+}
+
+/// Finds a spare agent of an external group that could not take over.
+fn check_spares(group: &Group) -> Option<(Level, &'static str, String)> {
+    let spare =
+        group.members.iter().find(|member| member.name != group.primary && !member.problem.is_empty())?;
+    let what = format!("has a spare agent {} that could not take over: {}", spare.name, spare.problem);
+    Some((Level::Warning, "no_safe_standby", what))
 }
 
 /// Checks that the active agent of an external group can use the group's PostgreSQL server. The group's other agents

@@ -45,7 +45,8 @@ pub(super) async fn end(
     };
     if let Some(old) = members.iter().find(|one| !one.facts.steps.contains(usage::END_APPLICATION_CAPABILITY))
     {
-        return Err(BadField::new("application", format!("{}: {TOO_OLD}", old.name)).into());
+        let why = old.never_reported(&state).unwrap_or_else(|| format!("{}: {TOO_OLD}", old.name));
+        return Err(BadField::new("application", why).into());
     }
 
     let names: Vec<String> = members.iter().map(|member| member.name.to_string()).collect();

@@ -84,8 +84,8 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
         };
         if group != sharing.group {
             let why = format!(
-                "the group {group} of this cluster already uses this server. If that group was removed, run this on \
-                 the server first: DROP DATABASE {canary}; DROP ROLE {owner}, {mark}"
+                "the group {group} of this cluster already uses this server; a spare agent needs that group's name. \
+                 If that group was removed, run this on the server first: DROP DATABASE {canary}; DROP ROLE {owner}, {mark}"
             );
             return Err(Error::permanent(CLAIMED, why));
         }

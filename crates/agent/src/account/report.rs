@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use reeve_database::roles::admin_option;
 use reeve_database::server::Server;
-use reeve_database::{Error, scratch_tenant};
+use reeve_database::{Error, scratch_tenant, shared};
 use reeve_domain::group::external::features::{self, FeatureSupport};
 
 use super::login::{self, Login};
@@ -30,6 +31,13 @@ pub async fn check(config: &Config, has_trial: bool) -> Result<String, Error> {
     };
     require_writable(&writer).await?;
     let mut lines = vec![describe(settings, &server)];
+    match settings.cluster_id.as_ref().zip(settings.group.as_ref()) {
+        Some((cluster_id, group)) => check_claim(&server.shared_as(cluster_id, group).observer()).await?,
+        None => lines.push(
+            "not checked: whether another group uses this server; set external.cluster_id and external.group"
+                .to_owned(),
+        ),
+    }
     if let Some((host, port)) = settings.reader() {
         lines.push(match try_reader(&Login { host, port, ..writer }).await {
             Ok(()) => format!("the reader endpoint {} accepts the account", address(host, port)),
@@ -56,6 +64,17 @@ pub async fn check(config: &Config, has_trial: bool) -> Result<String, Error> {
     lines.push(String::new());
     lines.extend(table(&features::support(&names)));
     Ok(lines.join("\n"))
+}
+
+/// Fails if the cluster's roles on the server would keep the running agent from using it.
+async fn check_claim(server: &Server) -> Result<(), Error> {
+    let checked = async {
+        shared::check_claim(server).await?;
+        admin_option::remedy(server).await
+    };
+    let remedy = checked.await;
+    server.close_idle_sessions();
+    remedy?.map_or(Ok(()), |remedy| Err(Error::retry("ACCOUNT", remedy)))
 }
 
 /// What the trial has shown, and what it has not tried.

@@ -65,6 +65,11 @@ pub struct ExternalSettings {
     /// Sends roles' passwords as plain text over TLS, for a server that refuses SCRAM verifiers, as Neon does. The
     /// passwords may then reach the provider's logs. Personal logins and online moves to the server do not work.
     pub plain_passwords: bool,
+    /// The cluster's id. With this key and `group`, `join` and `check` refuse a server that another group of the
+    /// cluster uses. `reeve host join` sets both.
+    pub cluster_id: Option<String>,
+    /// The group that the agent was invited to. Only `join` and `check` read it.
+    pub group: Option<String>,
 }
 
 /// The values of `external.server_verify`.
@@ -115,6 +120,8 @@ impl Default for ExternalSettings {
             reader_port: 0,
             allow_passwordless: false,
             plain_passwords: false,
+            cluster_id: None,
+            group: None,
         }
     }
 }

@@ -15,6 +15,9 @@ pub struct Invitation {
     reeve_invitation: u64,
     /// The configuration of the node or agent. It has no paths, because the host chooses its own paths.
     pub settings: toml::Table,
+    /// Settings that an agent of release 0.3 would refuse. That release ignores this field.
+    #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
+    pub optional_settings: toml::Table,
     pub role: Role,
 }
 
@@ -54,6 +57,7 @@ impl Invitation {
                 _ => FORMAT,
             },
             settings,
+            optional_settings: toml::Table::new(),
             role,
         }
     }

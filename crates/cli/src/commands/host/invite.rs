@@ -323,7 +323,8 @@ impl NewAgent {
             Some(_) => existing(group, session).await?.map(|found| found.primary),
             None => primary(group, name, session).await?,
         };
-        let settings = self.settings(api_addresses(&cluster(session).await?));
+        let cluster = cluster(session).await?;
+        let settings = self.settings(api_addresses(&cluster));
         let order = v1::CreateJoinTokenRequest {
             role: v1::Role::Agent.into(),
             name: name.clone(),
@@ -349,7 +350,15 @@ impl NewAgent {
         if !server.unused.is_empty() {
             session.say(&format!("the agent does not use the URL's {}", server.unused.join(", ")));
         }
-        Ok(Invitation::new(settings, Role::ExternalAgent { token, server_ca: server.ca_pem.clone() }))
+        let mut invitation =
+            Invitation::new(settings, Role::ExternalAgent { token, server_ca: server.ca_pem.clone() });
+        let (cluster_id, group) = (cluster.cluster_id, group.clone());
+        invitation.optional_settings = toml! {
+            [external]
+            cluster_id = cluster_id
+            group = group
+        };
+        Ok(invitation)
     }
 
     /// The agent's configuration, without paths.

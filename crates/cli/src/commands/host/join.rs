@@ -60,7 +60,8 @@ pub struct Join {
 }
 
 pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
-    let invitation = read_invitation(args.file.as_deref())?;
+    let mut invitation = read_invitation(args.file.as_deref())?;
+    merge(&mut invitation.settings, &invitation.optional_settings);
     let service = match invitation.role {
         Role::Agent { .. } => Service::Agent,
         Role::ExternalAgent { .. } => Service::ExternalAgent,
@@ -380,11 +381,16 @@ impl Host {
         };
         // Use the invitation's nodes. An existing configuration may list nodes that are gone, or no nodes at all.
         let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;
+        // An existing configuration may also name another group, or none.
+        let group_settings = ["external.cluster_id", "external.group"].map(|key| {
+            get(&invitation.settings, key).map(|value| ["--set".to_owned(), format!("{key}={value}")])
+        });
         let run = || {
             let mut child = Command::new(&self.program)
                 .arg("--config")
                 .arg(&self.layout.config)
                 .args(["--set", &format!("{nodes_key}={nodes}")])
+                .args(group_settings.iter().flatten().flatten())
                 .args(["join", "--token-file", "/dev/stdin"])
                 .current_dir("/")
                 .env_remove("RUST_BACKTRACE")

@@ -220,6 +220,19 @@ async fn an_agent_joins_only_with_sufficient_rights_and_a_second_agent_becomes_a
         ensure!(began.elapsed() < TIMEOUT, "{}", fs::read_to_string(site.path("one.log"))?);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+    let claims = "SELECT 1 / count(*) FROM pg_roles WHERE rolname LIKE 'ctl_mark_%'";
+    while site.provider.sql("postgres", claims).await.is_err() {
+        ensure!(began.elapsed() < TIMEOUT, "the agent has not claimed the server");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let other_group = format!(
+        "host invite agent 127.0.0.1 --name other --region {REGION} --group other --out other.invitation {from_file}"
+    );
+    site.expect(&mut admin.command(&other_group), 0, &[])?;
+    site.join("other", 1, &["already uses this server", "a spare agent needs"])?;
+    ensure!(!admin.json("group ls", 0)?.to_string().contains("\"other\""), "the refused agent was enrolled");
+    let spare = admin.json(&format!("group get {GROUP}"), 0)?.to_string();
+    ensure!(spare.contains("it has not reported yet"), "{spare}");
     drop(agent);
     let leaks = files_with(site.dir.path(), &password)?;
     ensure!(leaks.is_empty(), "{leaks:?}");

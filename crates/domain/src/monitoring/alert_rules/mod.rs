@@ -305,7 +305,10 @@ fn spare_agent(
         evaluation.say(Kind::SpareAgentDown, agent, detail);
     } else if is_down(spare) && group.primary_member().is_some_and(is_down) {
         evaluation.cannot_tell(Kind::SpareAgentDown, agent);
-    } else if let Some(why) = handover::stored_obstacle(state, group, spare) {
+    } else if let Some(why) = handover::stored_obstacle(state, group, spare)
+        // An operator who gave the spare priority 0 does not want it to take over.
+        && (is_down(spare) || group.is_promotable(&spare.name))
+    {
         let detail = format!("of group {name}: it {why}");
         evaluation.say(Kind::SpareAgentDown, agent, detail);
     }

@@ -99,7 +99,7 @@ impl Cause {
     }
 
     /// Whether frequent errors of this cause raise an alert. A healthy application has errors of the other causes, so
-    /// those raise an alert only if its transactions mostly fail.
+    /// those raise an alert only if a large share of its transactions fail.
     pub fn can_alert(self) -> bool {
         self <= Cause::Timeout
     }

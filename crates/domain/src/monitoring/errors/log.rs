@@ -199,7 +199,7 @@ impl ErrorLog {
         })
     }
 
-    /// The tenants whose errors are frequent enough for an alert, and the tenants whose transactions mostly fail.
+    /// The tenants whose errors are frequent enough for an alert, and the tenants whose transactions often fail.
     pub fn failing(&self, now: Stamp) -> Failing {
         let window = self.window(now);
         let tenants = self.tenants.iter().filter_map(|(tenant, kinds)| {
@@ -208,7 +208,7 @@ impl ErrorLog {
             let serious = found.first().filter(|(kind, _)| kind.cause.can_alert());
             let commonest =
                 found.iter().max_by_key(|(kind, count)| (kind.sqlstate != IN_FAILED_TRANSACTION, *count));
-            let (kind, _) = serious.or(commonest.filter(|_| self.mostly_fails(tenant)))?;
+            let (kind, _) = serious.or(commonest.filter(|(kind, _)| self.often_fails(tenant, kind)))?;
             Some((tenant.clone(), (*kind).clone()))
         });
         Failing { tenants: tenants.collect(), is_behind: self.is_behind(now) }
@@ -221,14 +221,16 @@ impl ErrorLog {
         Stamp(end.saturating_sub(WINDOW_MS))..Stamp(u64::MAX)
     }
 
-    /// Whether the tenant has recently had at least one error for every two transactions. A larger share would miss a
-    /// quiet tenant, because PostgreSQL also counts the transactions of autovacuum and of the agent. Rollbacks alone
-    /// would prove nothing, because some frameworks end every read with a rollback.
-    fn mostly_fails(&self, tenant: &TenantId) -> bool {
+    /// Whether the tenant has recently had one error for every five transactions, or for every two if its commonest
+    /// error is a unique violation. A larger share would miss a tenant whose requests all fail, because PostgreSQL also
+    /// counts the transactions with which a pool resets a session, and those of autovacuum and of the agent. Rollbacks
+    /// alone would prove nothing, because some frameworks end every read with a rollback.
+    fn often_fails(&self, tenant: &TenantId, commonest: &ErrorKind) -> bool {
+        let transactions_per_error = if commonest.sqlstate == UNIQUE_VIOLATION { 2 } else { 5 };
         let ends = self.samples.get(tenant).and_then(|samples| samples.front().zip(samples.back()));
         ends.is_some_and(|(first, last)| {
             let errors = last.errors.saturating_sub(first.errors);
-            errors > 0 && errors * 2 >= last.transactions - first.transactions
+            errors > 0 && errors * transactions_per_error >= last.transactions - first.transactions
         })
     }
 }

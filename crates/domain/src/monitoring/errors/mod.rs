@@ -26,8 +26,8 @@ pub(crate) const FRESH_MS: u64 = 30_000;
 /// The tenants whose statements keep failing on one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failing {
-    /// Each tenant's most important error. If that error's cause cannot alert by itself, the tenant's transactions
-    /// mostly fail.
+    /// Each tenant's most important error. If that error's cause cannot alert by itself, a large share of the
+    /// tenant's transactions fail.
     pub tenants: BTreeMap<TenantId, ErrorKind>,
     /// The agent has not read the latest part of PostgreSQL's log, so further tenants may be failing.
     pub is_behind: bool,

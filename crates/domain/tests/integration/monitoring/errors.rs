@@ -171,7 +171,7 @@ fn a_failing_tenant_has_an_alert_and_a_warning_and_a_silent_agent_ends_neither()
 }
 
 #[test]
-fn if_half_of_the_transactions_fail_any_error_warns_and_all_but_a_unique_violation_alert() {
+fn if_many_of_the_transactions_fail_any_error_warns_and_all_but_a_unique_violation_alert() {
     const RANGE: &str = "22003|int84|integer out of range";
     const FOLLOWING: &str = "25P02|exec_simple_query|current transaction is aborted";
     let world = TestCluster::hospital();
@@ -181,8 +181,8 @@ fn if_half_of_the_transactions_fail_any_error_warns_and_all_but_a_unique_violati
         (&[DUPLICATE], 1, Some("23505"), false),
         (&[DUPLICATE], 2, Some("23505"), false),
         (&[DUPLICATE], 3, None, false),
-        (&[RANGE], 2, Some("22003"), true),
-        (&[RANGE], 3, None, false),
+        (&[RANGE], 5, Some("22003"), true),
+        (&[RANGE], 6, None, false),
         (&[CANCELLED], 1, Some("57014"), true),
         (&[DUPLICATE, RANGE, RANGE], 3, Some("22003"), true),
         (&[RANGE, FOLLOWING, FOLLOWING], 1, Some("22003"), true),

@@ -92,7 +92,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
     }
     if let Some((clause, role)) = foreign_role(words, map) {
         map.add(&role, Role::Owner);
-        let (clause, advice) = describe(clause, &clip(&role, 63));
+        let (clause, advice) = describe(clause, &clip(&role, 40));
         let what = format!("{clause} names the role {}, which a tenant does not have", clip(&role, 63));
         return Err(Error::at(path, statement.line, what, advice));
     }

@@ -35,7 +35,9 @@ async fn an_overflow_or_a_cancellation_that_fails_every_request_raises_an_alert(
         let app = Channel::new(&fleet, "ward", &[("1_ward.sql", WARD)]).await?;
         app.onboard("vn", &["hue", "vinh"]).await?;
         let (hue, vinh) = (app.pool("hue").await?, app.pool("vinh").await?);
-        let cancelled = "SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(9) FROM bed";
+        // The pool's reset replaces a session's last statement, so the statement's text must come from a success.
+        vinh.execute("SELECT pg_sleep(9) WHERE pg_cancel_backend(pg_backend_pid() * 0)").await?;
+        let cancelled = "SELECT pg_sleep(9) WHERE pg_cancel_backend(pg_backend_pid() * 1)";
         let mut alerts = [String::new(), String::new()];
         for _ in 0..90 {
             for _ in 0..10 {

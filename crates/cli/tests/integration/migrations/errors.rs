@@ -53,7 +53,8 @@ async fn an_overflow_or_a_cancellation_that_fails_every_request_raises_an_alert(
         }
         ensure!(alerts[0].contains("22003 number out of range"), "{alerts:?}");
         ensure!(alerts[1].contains("57014 statement cancelled"), "{alerts:?}");
-        app.expect("tenant errors vinh", 0, &["pg_cancel_backend"])?;
+        // On a new server, the agent creates the view `pg_stat_statements` after a minute.
+        app.eventually("tenant errors vinh", |found| found.to_string().contains("pg_cancel_backend")).await?;
     }
     fleet.shutdown().await
 }

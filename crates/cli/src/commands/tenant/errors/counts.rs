@@ -96,10 +96,8 @@ impl Counts {
             let statements: Vec<String> = one.statements.iter().map(|text| format!("  {text}")).collect();
             let place = if one.object.is_empty() { String::new() } else { format!(" on {}", one.object) };
             let heading = match one.cause.as_str() {
-                "timeout" => {
-                    format!("the latest statements that had the error \"{}\"{place}:", one.description)
-                }
-                _ => format!("the latest deadlock{place}:"),
+                "deadlock" => format!("the latest deadlock{place}:"),
+                _ => format!("the latest statements that had the error \"{}\"{place}:", one.description),
             };
             page.and(Page::sentences(statements.join("\n")).under(heading))
         })
@@ -159,10 +157,12 @@ mod tests {
         let checked =
             v1::GetErrorCountsResponse { since_time: Some(Default::default()), ..Default::default() };
         let deadlock = v1::ErrorCount {
+            cause: "deadlock".to_owned(),
             object: "table ward".to_owned(),
             statements: vec!["UPDATE ward SET beds = ?".to_owned()],
             ..Default::default()
         };
+        let cancelled = v1::ErrorCount { cause: "other".to_owned(), ..deadlock.clone() };
         let silent = v1::UncheckedMember { member: "vn-2".to_owned(), reason: "silent".to_owned() };
         let external =
             v1::GetErrorCountsResponse { not_available: "no log".to_owned(), ..Default::default() };
@@ -173,6 +173,7 @@ mod tests {
                 v1::GetErrorCountsResponse { errors: vec![deadlock], ..checked.clone() },
                 "deadlock on table ward",
             ),
+            (v1::GetErrorCountsResponse { errors: vec![cancelled], ..checked.clone() }, "latest statements"),
             (
                 v1::GetErrorCountsResponse { members_not_checked: vec![silent], ..checked },
                 "not counted: vn-2",

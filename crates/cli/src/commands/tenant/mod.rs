@@ -6,6 +6,7 @@ mod allowlist;
 mod apply;
 pub(crate) mod copies;
 pub(crate) mod create;
+mod databases;
 mod default_channel;
 mod delete;
 mod errors;

@@ -7,7 +7,7 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 const BYTES_MAX: u64 = 16 << 20;
 
-pub(super) struct File {
+pub struct File {
     /// The file's content, with all line endings converted to `\n`.
     pub text: String,
     pub is_yaml: bool,
@@ -15,7 +15,7 @@ pub(super) struct File {
     pub is_windows_1252: bool,
 }
 
-pub(super) fn read(path: &Path) -> Result<File, String> {
+pub fn read(path: &Path) -> Result<File, String> {
     let source: Box<dyn Read> = match path.to_str() {
         Some("-") => Box::new(std::io::stdin()),
         _ => Box::new(std::fs::File::open(path).map_err(|error| error.to_string())?),

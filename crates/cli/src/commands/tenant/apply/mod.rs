@@ -8,11 +8,11 @@
 mod column;
 mod entry;
 mod execute;
-mod file;
+pub(super) mod file;
 mod plan;
 mod problems;
 mod report;
-mod spreadsheet;
+pub(super) mod spreadsheet;
 mod yaml;
 
 use std::path::PathBuf;

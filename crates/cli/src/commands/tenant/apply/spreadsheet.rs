@@ -10,16 +10,31 @@ const HEADER_ROWS_MAX: usize = 20;
 /// the rest of the file as one cell, so the sentinel does not appear as a row of its own.
 const END: &str = "\0";
 
-struct Record {
-    number: u64,
-    cells: Vec<String>,
+pub struct Record {
+    pub number: u64,
+    pub cells: Vec<String>,
+}
+
+/// A header row, and the rows after it except comments and repeated headers.
+pub struct Table {
+    pub header: Record,
+    pub body: Vec<Record>,
 }
 
 pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, String> {
+    let Table { header, body } =
+        table(text, known_columns)?.ok_or("it has no header row with a slug column")?;
+    let columns = columns(&header, problems);
+    let rows = body.iter().map(|record| row(record, &columns, problems));
+    Ok(rows.filter(|row| !row.cells.is_empty()).collect())
+}
+
+/// Chooses the header row and the delimiter for which `known_columns` counts the most columns. Returns `None` if it
+/// counts none in any row.
+pub fn table(text: &str, known_columns: fn(&Record) -> usize) -> Result<Option<Table>, String> {
     let (declared, text) = declared_delimiter(text);
     let text = format!("{text}\n{END}");
     let delimiters = declared.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
-    // Choose the header row and the delimiter that yield the most known columns.
     let mut best: Option<(usize, u8, usize)> = None;
     for delimiter in delimiters {
         for (at, record) in records(&text, delimiter).take(HEADER_ROWS_MAX).enumerate() {
@@ -29,18 +44,18 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
             }
         }
     }
-    let (_, delimiter, at) = best.ok_or("it has no header row with a slug column")?;
+    let Some((_, delimiter, at)) = best else {
+        return Ok(None);
+    };
     let mut records: Vec<Record> = records(&text, delimiter).skip(at).collect();
     if let Some(last) = records.pop().filter(|last| last.cells != [END]) {
         return Err(format!("row {} opens a quote (\") that is never closed", last.number));
     }
-    let Some((header, body)) = records.split_first() else {
-        return Ok(Vec::new());
-    };
-    let columns = columns(header, problems);
-    let body = body.iter().filter(|record| record.cells != header.cells && !is_comment(record));
-    let rows = body.map(|record| row(record, &columns, problems));
-    Ok(rows.filter(|row| !row.cells.is_empty()).collect())
+    let mut records = records.into_iter();
+    Ok(records.next().map(|header| {
+        let body = records.filter(|record| record.cells != header.cells && !is_comment(record)).collect();
+        Table { header, body }
+    }))
 }
 
 /// Strips a first line such as `sep=;`. Excel hides that line, so it is not counted as a row.

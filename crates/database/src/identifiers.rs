@@ -5,12 +5,12 @@ use reeve_domain::access::database_login::{self, Access};
 use reeve_domain::ids::LoginId;
 use sqlx::AssertSqlSafe;
 
-/// The name of a tenant's role or database, or of a control role. It contains only letters, digits and '_'.
+/// The name of a tenant's role, or of a control role. It contains only letters, digits and '_'.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ident(String);
 
 impl Ident {
-    /// The name of the tenant's database. The tenant's group role has the same name.
+    /// The tenant's group role. For its database, see `Server::database`.
     pub fn of(tenant: &TenantId) -> Ident {
         Ident(tenant.to_string())
     }
@@ -35,6 +35,11 @@ impl Ident {
         Ident(format!("{tenant}_dump"))
     }
 
+    /// The role through which an adopted database's old logins connect. Its comment records the adoption.
+    pub fn former(tenant: &TenantId) -> Ident {
+        Ident(format!("{tenant}_former"))
+    }
+
     /// The role of a personal login.
     pub fn login(tenant: &TenantId, access: Access, id: &LoginId) -> Ident {
         Ident(database_login::role(tenant, access, id))
@@ -52,9 +57,10 @@ impl Ident {
         Some((Ident::login(&tenant, access, &id), tenant, access))
     }
 
-    /// Whether `name` is a tenant role that exists only for personal logins or for dumps.
+    /// Whether `name` is a tenant role that exists only for personal logins, old logins or dumps.
     pub fn is_for_logins(name: &str) -> bool {
-        let tenant = ["_read", "_login", "_dump"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
+        let tenant =
+            ["_read", "_login", "_dump", "_former"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
         tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
     }
 

@@ -1,6 +1,7 @@
 //! A client-side handle to a PostgreSQL server. It opens admin sessions, and the sessions of migrations and dumps.
 
 mod admin_pool;
+pub mod adopted;
 pub mod capabilities;
 pub mod connector;
 mod facts;
@@ -26,6 +27,7 @@ use sqlx::{ConnectOptions, PgConnection};
 use zeroize::Zeroizing;
 
 use self::admin_pool::AdminPool;
+use self::adopted::AdoptedNames;
 use self::capabilities::{Capabilities, Capability};
 use self::connector::{Connector, DUMP_ROLE, Transport};
 use self::facts::Facts;
@@ -76,6 +78,7 @@ pub struct Server {
     admin_pool: Arc<AdminPool>,
     reserved: Arc<Mutex<Option<PgConnection>>>,
     names: Names,
+    adopted: AdoptedNames,
     plain_passwords: bool,
 }
 
@@ -99,6 +102,7 @@ impl Server {
             admin_pool: Arc::new(AdminPool::empty()),
             reserved: Arc::default(),
             names: Names::default(),
+            adopted: AdoptedNames::default(),
             plain_passwords: false,
         }
     }
@@ -183,6 +187,7 @@ impl Server {
         let facts = *self.facts.lock();
         Server {
             names: self.names.clone(),
+            adopted: self.adopted.clone(),
             sharing: self.sharing.clone(),
             plain_passwords: self.plain_passwords,
             ..Server::with_facts(connector, facts)
@@ -321,7 +326,7 @@ impl Server {
         let settings = SessionSettings::migration(self.connector().major)
             // A notice may hold row data, and sqlx would write it to the agent's log.
             .with([("client_min_messages", "error")]);
-        let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), Ident::of(tenant));
+        let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), self.database(tenant));
         let options = self.connector().options(settings, role.as_str(), database.as_str());
         let options = options.password(password).application_name("reeve-migrate");
         let mut session = connect(&options).await.map_err(Error::of_login)?;

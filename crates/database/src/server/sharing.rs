@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 
 use super::Server;
 use super::admin_pool::AdminPool;
+use super::adopted::{ADOPTED, THIS_TENANT};
 use super::capabilities::Capability;
 use super::connector::DUMP_ROLE;
 use super::fence::Fence;
@@ -144,7 +145,7 @@ impl Server {
 
     /// The login that dumps a tenant's database or one of its side databases.
     pub fn dump_role(&self, database: &str) -> String {
-        match identifiers::tenant_of(database).filter(|_| self.is_shared()) {
+        match self.tenant_of_database(database).filter(|_| self.is_shared()) {
             Some(tenant) => Ident::dump(&tenant).as_str().to_owned(),
             None => DUMP_ROLE.to_owned(),
         }
@@ -163,6 +164,9 @@ impl Server {
     /// | `{roles}` | The catalog of roles that the account can read. In `pg_roles`, every password is `********` |
     /// | `{account}`, `{owner}` | The name of the account and of the owner role, as literals |
     /// | `{our_databases}`, `{our_roles}` | Subqueries of OIDs, in parentheses |
+    /// | `{databases}` | `pg_database` with one more column, `known_as`: the tenant's id for an adopted database, and otherwise `datname`. Needs an alias |
+    /// | `{adopted}` | [`ADOPTED`]. Needs an alias |
+    /// | `{this_tenant}` | [`THIS_TENANT`] |
     pub fn fill(&self, sql: &str) -> AssertSqlSafe<String> {
         let catalog = match self.capabilities().has(Capability::ReadVerifiers) {
             true => "pg_authid",
@@ -178,7 +182,17 @@ impl Server {
             ),
             None => ("(SELECT oid FROM pg_database)".to_owned(), "(SELECT oid FROM pg_roles)".to_owned()),
         };
+        let known_as = match self.is_shared() {
+            true => {
+                "(SELECT d.*, coalesce(a.tenant::name, d.datname) AS known_as FROM pg_database d \
+                 LEFT JOIN {adopted} a ON a.datname = d.datname AND d.oid IN {our_databases})"
+            }
+            false => "(SELECT d.*, d.datname AS known_as FROM pg_database d)",
+        };
         let sql = sql
+            .replace("{databases}", known_as)
+            .replace("{adopted}", ADOPTED)
+            .replace("{this_tenant}", THIS_TENANT)
             .replace("{roles}", catalog)
             .replace("{our_databases}", &databases)
             .replace("{our_roles}", &roles)

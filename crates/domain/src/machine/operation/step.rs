@@ -113,11 +113,17 @@ pub enum Goal {
     Maintain,
     /// The registry knows which tenant databases a lost group's WAL archive holds.
     ListArchive,
+    /// An existing database belongs to the tenant's roles and is in service. Its old logins work as before.
+    TakeOverDatabase,
+    /// An adopted database refuses its old logins, and they have no sessions.
+    SealDatabase,
+    /// An adopted database has its former owners and grants, and nothing of Reeve's.
+    ReturnDatabase,
 }
 
 impl Goal {
     /// Every goal.
-    pub const ALL: [Goal; 47] = [
+    pub const ALL: [Goal; 50] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -165,6 +171,9 @@ impl Goal {
         Goal::ReceiveChanges,
         Goal::Maintain,
         Goal::ListArchive,
+        Goal::TakeOverDatabase,
+        Goal::SealDatabase,
+        Goal::ReturnDatabase,
     ];
 
     /// The goal's name in the protocol and in the CLI's output.
@@ -217,6 +226,9 @@ impl Goal {
             Goal::ReceiveChanges => "receive_changes",
             Goal::Maintain => "maintain",
             Goal::ListArchive => "list_archive",
+            Goal::TakeOverDatabase => "take_over_database",
+            Goal::SealDatabase => "seal_database",
+            Goal::ReturnDatabase => "return_database",
         }
     }
 
@@ -236,6 +248,7 @@ impl Goal {
                 | Goal::AdoptDatabase
                 | Goal::PublishChanges
                 | Goal::FollowChanges
+                | Goal::TakeOverDatabase
                 // The following goals leave nothing behind, but need an undo to stop work that is still running.
                 | Goal::TakeBackup
                 | Goal::VerifyBackup
@@ -286,6 +299,7 @@ impl Goal {
             Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => 600_000,
             Goal::PlanMove | Goal::PublishChanges | Goal::UnpublishChanges => 600_000,
             Goal::FollowChanges | Goal::FinishCopy | Goal::ReceiveChanges => 600_000,
+            Goal::TakeOverDatabase | Goal::SealDatabase | Goal::ReturnDatabase => 600_000,
             _ => 60_000,
         }
     }

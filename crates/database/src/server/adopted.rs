@@ -1,0 +1,98 @@
+//! Finds the database of a tenant, and the tenant of a database.
+//!
+//! A database that Reeve created is named after its tenant's id. An adopted database keeps its name. The comment on
+//! the tenant's role `…_former` holds that name, so that every agent of the server can read it. See `adoption::record`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use reeve_domain::TenantId;
+
+use super::Server;
+use crate::error::Error;
+use crate::identifiers;
+
+macro_rules! adopted {
+    () => {
+        "(SELECT left(r.rolname, 14) AS tenant, split_part(head, chr(10), 2)::name AS datname, r.oid AS former, \
+            split_part(split_part(head, chr(10), 1), ' ', 4) = 'sealed' AS is_sealed, \
+            split_part(split_part(head, chr(10), 1), ' ', 5) = 'account' AS is_used_by_account \
+        FROM pg_catalog.pg_roles r JOIN pg_catalog.pg_shdescription c \
+            ON c.classoid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND c.objoid = r.oid, \
+            substr(c.description, 1, 120) AS head \
+        WHERE substr(r.rolname, 15) = '_former' AND starts_with(head, 'reeve adoption '))"
+    };
+}
+
+/// A subquery with one row for each adopted tenant, of any cluster. Its columns are `tenant`, `datname`, `former` (the
+/// role's OID), `is_sealed` and `is_used_by_account`.
+pub const ADOPTED: &str = adopted!();
+
+/// An SQL expression of type `text` for the id of the tenant whose database, or side database, the session is in.
+pub const THIS_TENANT: &str = concat!(
+    "(CASE WHEN starts_with(current_database(), 't_') AND current_database() ~ '^t_[0-9a-f]{12}(_|$)' \
+        THEN left(current_database(), 14) \
+        ELSE coalesce((SELECT min(this.tenant) FROM ",
+    adopted!(),
+    " this WHERE this.datname = current_database()), left(current_database(), 14)) END)"
+);
+
+/// The names of this cluster's adopted databases. All clones of a [`Server`] share them.
+#[derive(Clone, Default)]
+pub(super) struct AdoptedNames(Arc<RwLock<Names>>);
+
+#[derive(Default)]
+struct Names {
+    by_tenant: BTreeMap<TenantId, String>,
+    /// Counts the calls of [`Server::note_adopted`], so that an older query's result does not undo one.
+    changes: u64,
+}
+
+impl Server {
+    /// The name of the tenant's database. It can be any text, so quote it.
+    pub fn database(&self, tenant: &TenantId) -> String {
+        self.adopted.0.read().by_tenant.get(tenant).cloned().unwrap_or_else(|| tenant.to_string())
+    }
+
+    pub fn is_adopted(&self, tenant: &TenantId) -> bool {
+        self.adopted.0.read().by_tenant.contains_key(tenant)
+    }
+
+    /// The tenant whose database, or side database, has this name.
+    pub fn tenant_of_database(&self, database: &str) -> Option<TenantId> {
+        identifiers::tenant_of(database).or_else(|| {
+            let names = self.adopted.0.read();
+            names.by_tenant.iter().find(|(_, name)| *name == database).map(|(tenant, _)| tenant.clone())
+        })
+    }
+
+    /// Remembers that the tenant's database has this name. With `None`, it is named after the tenant.
+    pub fn note_adopted(&self, tenant: &TenantId, database: Option<&str>) {
+        let mut names = self.adopted.0.write();
+        names.changes += 1;
+        match database {
+            Some(database) => names.by_tenant.insert(tenant.clone(), database.to_owned()),
+            None => names.by_tenant.remove(tenant),
+        };
+    }
+
+    /// Reads the names of the adopted databases from the server. Call it before any other work on a shared server, and
+    /// again whenever another agent may have acted.
+    pub async fn load_adopted(&self) -> Result<(), Error> {
+        if !self.is_shared() {
+            return Ok(());
+        }
+        let query = "SELECT tenant, datname::text FROM {adopted} a WHERE former IN {our_roles}";
+        loop {
+            let changes = self.adopted.0.read().changes;
+            let rows: Vec<(String, String)> = sqlx::query_as(self.fill(query)).fetch_all(self).await?;
+            let parse = |(tenant, name): (String, String)| Some((TenantId::parse(&tenant).ok()?, name));
+            let mut names = self.adopted.0.write();
+            if names.changes == changes {
+                names.by_tenant = rows.into_iter().filter_map(parse).collect();
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Runs a task for each change stream that the registry assigns to this agent, and drops the slots and objects of
 //! removed streams. The registry describes each stream in an "order" (a `StreamOrder`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,8 +102,8 @@ impl Runner {
     /// Starts, updates and stops streams to match the response.
     pub async fn apply(&mut self, response: SyncStreamsResponse) {
         let wanted = response.streams.iter().filter(|order| order.end_reason.is_empty());
-        let wanted: BTreeMap<_, _> =
-            wanted.map(|order| (slots::name(order), order.tenant_id.clone())).collect();
+        let database = |order: &StreamOrder| self.context.hosting.server().database_of(&order.tenant_id);
+        let wanted: BTreeMap<_, _> = wanted.map(|order| (slots::name(order), database(order))).collect();
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
@@ -266,7 +266,8 @@ impl Runner {
             if has_tables && !is_polling && running.poll.is_empty() {
                 let (context, tenant) = (self.context.clone(), running.order.tenant_id.clone());
                 running.poll.spawn(async move {
-                    if let Err(error) = Poller::new(context.hosting.server(), &tenant).poll().await {
+                    let database = context.hosting.server().database_of(&tenant);
+                    if let Err(error) = Poller::new(context.hosting.server(), &database).poll().await {
                         warn!(tenant, %error, "cannot poll the tables of a stream");
                     }
                 });
@@ -299,14 +300,15 @@ impl Runner {
         let mut slots = slots::list(server).await?;
         slots.retain(|slot| !wanted.contains_key(&slot.name));
         let mut tenants = objects::installed(server).await?;
-        tenants.retain(|tenant| !wanted.values().any(|own| own == tenant.as_str()));
+        let streamed: BTreeSet<&String> = wanted.values().collect();
+        tenants.retain(|tenant| !streamed.contains(&server.database(tenant)));
 
         // Register the leftovers, so that the isolation check does not report them while they are being removed.
         for slot in &slots {
             self.registered.insert(slot.name.clone(), slot.database.clone());
         }
         for tenant in &tenants {
-            self.registered.insert(tenant.to_string(), tenant.to_string());
+            self.registered.insert(tenant.to_string(), server.database(tenant));
         }
         context.continuity.register(self.registered.clone());
 

@@ -59,6 +59,7 @@ pub(super) struct Stream {
     /// The table and masking rules from before the latest edit of the stream. Until that edit is applied, the sink may
     /// still hold rows that were sent under these earlier rules.
     earlier: Vec<Selection>,
+    database: String,
     pub progress: Progress,
 }
 
@@ -72,11 +73,13 @@ pub(super) async fn run(
 ) {
     let prepare = || {
         let select = |rules: &StreamRules| Selection::new(rules, &order.mask_key);
+        let database = context.hosting.server().database_of(&order.tenant_id);
         let stream = Stream {
             context: context.clone(),
             order: order.clone(),
             slot: slots::name(&order),
-            origin: Origin::new(&order),
+            origin: Origin::new(&order, &database),
+            database,
             selection: select(&rules.current)?,
             earlier: rules.earlier.iter().map(select).collect::<Result<_, _>>()?,
             progress: progress.clone(),
@@ -98,7 +101,8 @@ pub(super) async fn check_proposal(
     progress: Progress,
 ) {
     let server = context.hosting.server();
-    let describe = || async { objects::describe(server, &mut server.control(&order.tenant_id).await?).await };
+    let database = server.database_of(&order.tenant_id);
+    let describe = || async { objects::describe(server, &mut server.control(&database).await?).await };
     let tables = loop {
         match describe().await {
             Ok(tables) => break tables,
@@ -146,7 +150,7 @@ impl Stream {
     }
 
     pub(super) fn database(&self) -> &str {
-        &self.order.tenant_id
+        &self.database
     }
 
     async fn run(&self, mut delivery: Delivery<'_>) {

@@ -50,7 +50,7 @@ impl Hosting {
 
     /// Drops the tenant's slots, and the objects that change streams installed in its database.
     pub async fn remove_streams(&self, tenant: &TenantId) -> Result<(), Error> {
-        self.drop_slots(Some(tenant.as_str())).await?;
+        self.drop_slots(Some(&self.server().database(tenant))).await?;
         if objects::installed(self.server()).await?.contains(tenant) {
             objects::uninstall(self.server(), tenant).await?;
         }

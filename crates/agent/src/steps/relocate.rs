@@ -190,12 +190,13 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     };
     let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
     if provision::exists(hosting.server(), tenant).await? {
-        hosting.drop_slots(Some(tenant.as_str())).await?;
+        let database = hosting.server().database(tenant);
+        hosting.drop_slots(Some(&database)).await?;
         let end = sqlx::query(hosting.server().fill(&format!(
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1 AND {MAY_END}"
         )));
-        end.bind(tenant.as_str()).execute(hosting.server()).await?;
-        let rename = format!("ALTER DATABASE {} RENAME TO {}", quoted(tenant.as_str()), quoted(kept.name()));
+        end.bind(&database).execute(hosting.server()).await?;
+        let rename = format!("ALTER DATABASE {} RENAME TO {}", quoted(&database), quoted(kept.name()));
         hosting.server().execute_ending_blockers("postgres", &[rename]).await?;
     }
     let roles = provision::tenant_roles::existing(hosting.server(), tenant).await?;

@@ -82,7 +82,8 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
 /// Stops the move's publication if a table has lost its replica identity, such as its primary key. PostgreSQL refuses
 /// updates to such a table while it is published, and the step `follow_changes` may not notice the problem for hours.
 async fn keep_writable(server: &Server, slot: &Slot) {
-    let (Ok(tenant), true) = (TenantId::parse(&slot.database), source::is_name(&slot.name)) else {
+    let (Some(tenant), true) = (server.tenant_served_from(&slot.database), source::is_name(&slot.name))
+    else {
         return;
     };
     match publication::stop_if_unfit(&Source::of_tenant(server, &tenant, &slot.name)).await {

@@ -510,13 +510,14 @@ mod tests {
     /// The events of one transaction on the table `public.visits (id, note)`. The table is not in the catalog, as if
     /// it had been dropped.
     fn events(stored: EventId, messages: Vec<Message<'static>>) -> Vec<Value> {
-        let origin = Origin::new(&StreamOrder {
+        let order = StreamOrder {
             stream_id: "cdc_1".into(),
             tenant_id: "t_1".into(),
             tenant_slug: "cho-ray".into(),
             generation: 3,
             ..StreamOrder::default()
-        });
+        };
+        let origin = Origin::new(&order, "Clinic \"A\"");
         let column = |name: &str, type_id: u32| pgoutput::Column {
             name: name.into(),
             type_id,
@@ -562,7 +563,7 @@ mod tests {
             "id": "cdc_1-00000003-00000000000000ff-000000000002", "ts_ms": null,
             "tenant": "cho-ray", "tenant_id": "t_1", "generation": 3,
             "source": {
-                "version": env!("CARGO_PKG_VERSION"), "connector": "postgresql", "name": "cdc_1", "db": "t_1",
+                "version": env!("CARGO_PKG_VERSION"), "connector": "postgresql", "name": "cdc_1", "db": "Clinic \"A\"",
                 "ts_ms": 5, "snapshot": "false", "txId": 9, "lsn": 255, "schema": "public", "table": "visits",
             },
             "op": "c", "key": {"id": 7}, "before": null, "after": {"id": 7, "note": "a\"b"},

@@ -106,15 +106,16 @@ pub struct RowWriter {
 }
 
 impl Origin {
-    pub fn new(order: &StreamOrder) -> Origin {
+    pub fn new(order: &StreamOrder, database: &str) -> Origin {
         let (id, slug) = (json!(order.tenant_id), json!(order.tenant_slug));
         Origin {
             id_prefix: format!("{}-{:08}", order.stream_id, order.generation),
             fields: format!(
-                r#""tenant":{slug},"tenant_id":{id},"generation":{},"source":{{"version":"{}","connector":"postgresql","name":{},"db":{id}"#,
+                r#""tenant":{slug},"tenant_id":{id},"generation":{},"source":{{"version":"{}","connector":"postgresql","name":{},"db":{}"#,
                 order.generation,
                 env!("CARGO_PKG_VERSION"),
                 json!(order.stream_id),
+                json!(database),
             ),
         }
     }

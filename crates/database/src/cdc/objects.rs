@@ -130,7 +130,7 @@ pub async fn unfollowed(
 
 /// Removes the publications and event triggers from a tenant's database, if it has them.
 pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     if polling::is_used(server) {
         return polling::uninstall(&mut session).await;
     }
@@ -147,7 +147,7 @@ pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> 
 /// The tenants whose databases have the streams' publications.
 pub async fn installed(server: &Server) -> Result<Vec<TenantId>, Error> {
     let names: Vec<String> = sqlx::query_scalar(server.fill(DATABASES)).fetch_all(server).await?;
-    Ok(names.iter().filter_map(|name| TenantId::parse(name).ok()).collect())
+    Ok(names.iter().filter_map(|name| server.tenant_served_from(name)).collect())
 }
 
 /// Begins a transaction, and returns the result of [`IS_INSTALLED`].

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::freeze::FROZEN;
 use crate::identifiers::literal;
 use crate::marks::{MARKED, SUPERUSER};
+use crate::server::adopted::ADOPTED;
 use crate::server::{Server, Statement};
 
 /// The comment on the migration role of a closed tenant. It tells the isolation checks and repairs that `CONNECT` was
@@ -84,7 +85,7 @@ pub fn keep_closed(tenant: &TenantId) -> Statement {
 /// Ends the sessions of a closed tenant, including sessions that are still logging in. Then verifies that no new
 /// session can be opened.
 pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let (databases, logins) = ([tenant.as_str()], logins_of(tenant));
+    let (databases, logins) = ([server.database(tenant)], logins_of(tenant));
     let logging_in = || {
         let query = sqlx::query_scalar::<_, i32>(LOGGING_IN);
         query.bind(&databases[..]).fetch_all(server)
@@ -95,7 +96,7 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
     loop {
         let end =
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2";
-        let end = sqlx::query(end).bind(tenant.as_str()).bind(&logins);
+        let end = sqlx::query(end).bind(&databases[0]).bind(&logins);
         if end.fetch_all(server).await?.is_empty() && starting.is_empty() {
             return check_closed(server, tenant).await;
         }
@@ -162,7 +163,7 @@ pub fn is_moving_query() -> String {
 async fn check_closed(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = "SELECT min(rolname::text) FROM pg_roles \
         WHERE rolname ~ $2 AND rolcanlogin AND has_database_privilege(oid, $1, 'CONNECT')";
-    let query = sqlx::query_scalar(query).bind(tenant.as_str());
+    let query = sqlx::query_scalar(query).bind(server.database(tenant));
     let login: Option<String> = query.bind(logins_of(tenant)).fetch_one(server).await?;
     match login {
         None => Ok(()),
@@ -178,7 +179,10 @@ async fn check_closed(server: &Server, tenant: &TenantId) -> Result<(), Error> {
 
 /// An expression for the OID of the tenant's database.
 fn database(tenant: &TenantId) -> String {
-    format!("(SELECT oid FROM pg_database WHERE datname = '{tenant}')")
+    format!(
+        "(SELECT oid FROM pg_database \
+         WHERE datname = coalesce((SELECT a.datname FROM {ADOPTED} a WHERE a.tenant = '{tenant}'), '{tenant}'))"
+    )
 }
 
 /// An SQL expression for whether the tenant is marked as closed.

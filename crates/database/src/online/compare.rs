@@ -62,7 +62,7 @@ const ALWAYS: [(&str, &str); 6] = [
 /// Further replacements for an import. They make the query ignore object owners and the roles in row security
 /// policies, because an import replaces both with the tenant's roles.
 const OF_IMPORT: [(&str, &str); 2] = [
-    ("WHERE rolname = left(current_database(), 14)", "WHERE false"),
+    ("WHERE rolname = (SELECT {this_tenant})", "WHERE false"),
     ("unnest(p.polroles)::regrole::text", "''::text"),
 ];
 const BEFORE_15: (&str, &str) = ("i.indnullsnotdistinct", "false");

@@ -75,7 +75,7 @@ WITH schemas AS MATERIALIZED (
     UNION ALL SELECT 'another object', o::text FROM pg_foreign_server o
     -- Skip the reader role's privileges. The agent grants them whenever the tenant's first personal login is created.
     UNION ALL SELECT 'a privilege', concat_ws(' ', id, part, item) FROM privileges, unnest(acl::text[]) AS item
-        WHERE NOT starts_with(item, left(current_database(), 14) || '_read=')
+        WHERE item !~ '^t_[0-9a-f]{12}_read='
     UNION ALL SELECT 'a comment', concat_ws(' ', d.classoid, coalesce(i.relname::text, d.objoid::text), d.objsubid, d.description)
         FROM pg_description d LEFT JOIN indexes i ON d.classoid = 'pg_class'::regclass AND i.indexrelid = d.objoid
         WHERE i.relname IS NOT NULL OR (d.classoid, d.objoid) IN (

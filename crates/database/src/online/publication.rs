@@ -199,7 +199,7 @@ pub async fn leftovers(source: &Source) -> Result<Vec<String>, Error> {
 /// The tenants whose databases have any of Reeve's publications, each with the OIDs of those publications.
 pub async fn publishers(server: &Server) -> Result<Vec<(TenantId, Vec<i64>)>, Error> {
     let rows: Vec<(String, Vec<i64>)> = sqlx::query_as(server.fill(DATABASES)).fetch_all(server).await?;
-    let of_tenant = |(name, oids): (String, Vec<i64>)| Some((TenantId::parse(&name).ok()?, oids));
+    let of_tenant = |(name, oids): (String, Vec<i64>)| Some((server.tenant_served_from(&name)?, oids));
     Ok(rows.into_iter().filter_map(of_tenant).collect())
 }
 

@@ -94,7 +94,7 @@ impl Source {
     /// code.
     pub async fn admin(&self) -> Result<PgConnection, Error> {
         match &self.place {
-            Place::Tenant(server, tenant) => server.control(tenant.as_str()).await,
+            Place::Tenant(server, tenant) => server.control(&server.database(tenant)).await,
             Place::Foreign(options) => open_foreign(options, ("statement_timeout", "50s")).await,
         }
     }
@@ -103,8 +103,9 @@ impl Source {
     pub async fn reader(&self) -> Result<PgConnection, Error> {
         match &self.place {
             Place::Tenant(server, tenant) => {
-                roles::admit_dump(server, tenant.as_str()).await?;
-                Ok(connect(&server.bulk_options(DUMP_ROLE, tenant.as_str())).await?)
+                let database = server.database(tenant);
+                roles::admit_dump(server, &database).await?;
+                Ok(connect(&server.bulk_options(DUMP_ROLE, &database)).await?)
             }
             Place::Foreign(options) => open_foreign(options, ("lock_timeout", BULK_LOCK_TIMEOUT)).await,
         }
@@ -113,7 +114,7 @@ impl Source {
     /// A replication connection for this move's publication. It formats values in the same way as a change stream.
     pub async fn replication(&self) -> Result<Connection, Error> {
         let mut connection = match &self.place {
-            Place::Tenant(server, tenant) => Connection::as_account(server, tenant.as_str()).await?,
+            Place::Tenant(server, tenant) => Connection::as_account(server, &server.database(tenant)).await?,
             Place::Foreign(options) => replicate_foreign(options).await?,
         };
         connection.use_for_move(self.checked_name()?).await?;

@@ -38,6 +38,11 @@ pub const THIS_TENANT: &str = concat!(
     " this WHERE this.datname = current_database()), left(current_database(), 14)) END)"
 );
 
+/// Replaces `{this_tenant}` in `sql` with [`THIS_TENANT`], for a caller that has a session but no [`Server`].
+pub(crate) fn with_this_tenant(sql: &str) -> String {
+    sql.replace("{this_tenant}", THIS_TENANT)
+}
+
 /// The names of this cluster's adopted databases. All clones of a [`Server`] share them.
 #[derive(Clone, Default)]
 pub(super) struct AdoptedNames(Arc<RwLock<Names>>);
@@ -53,6 +58,21 @@ impl Server {
     /// The name of the tenant's database. It can be any text, so quote it.
     pub fn database(&self, tenant: &TenantId) -> String {
         self.adopted.0.read().by_tenant.get(tenant).cloned().unwrap_or_else(|| tenant.to_string())
+    }
+
+    /// Like [`Server::database`], for an id as the registry sent it. Any other text is returned unchanged.
+    pub fn database_of(&self, tenant_id: &str) -> String {
+        TenantId::parse(tenant_id).map_or_else(|_| tenant_id.to_owned(), |tenant| self.database(&tenant))
+    }
+
+    /// The tenant that is served from the database with this name. `None` for a side database.
+    pub fn tenant_served_from(&self, database: &str) -> Option<TenantId> {
+        self.tenant_of_database(database).filter(|tenant| self.database(tenant) == database)
+    }
+
+    /// Whether any of this cluster's databases on the server was adopted.
+    pub(crate) fn has_adopted(&self) -> bool {
+        !self.adopted.0.read().by_tenant.is_empty()
     }
 
     pub fn is_adopted(&self, tenant: &TenantId) -> bool {

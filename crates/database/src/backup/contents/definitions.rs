@@ -8,6 +8,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::backup::differences::{Differences, key};
 use crate::error::Error;
+use crate::server::adopted::with_this_tenant;
 
 pub(crate) const DEFINITIONS: &str = include_str!("definitions.sql");
 
@@ -26,7 +27,7 @@ pub(crate) async fn read_edited(
 ) -> Result<Vec<Definition>, Error> {
     let edit = |sql: String, (from, to): &(&str, &str)| sql.replace(from, to);
     let sql = edits.iter().fold(DEFINITIONS.replace("{column_order}", COLUMN_ORDER), edit);
-    let query = sqlx::query_as(AssertSqlSafe(sql)).bind(as_before_17);
+    let query = sqlx::query_as(AssertSqlSafe(with_this_tenant(&sql))).bind(as_before_17);
     let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
     let definition = |(name, structure, text)| Definition { name, structure, text };
     Ok(rows.into_iter().map(definition).collect())

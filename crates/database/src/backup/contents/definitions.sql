@@ -12,7 +12,7 @@ WITH members AS (
     SELECT tableoid, oid, nspname FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
 ), group_roles AS (
-    SELECT oid FROM pg_roles WHERE rolname = left(current_database(), 14)
+    SELECT oid FROM pg_roles WHERE rolname = (SELECT {this_tenant})
 ), relations AS (
     SELECT c.*, c.oid::regclass::text AS name,
         -- A dump omits a replica identity whose index was dropped.

@@ -12,7 +12,9 @@ use sqlx::PgConnection;
 use super::{begin, execute, is_used, unpublish};
 use crate::cdc::objects;
 use crate::error::Error;
+use crate::identifiers::ours;
 use crate::server::Server;
+use crate::server::adopted::with_this_tenant;
 
 /// How long to wait for a table's lock when removing the table from the publication. A long wait is harmless, because
 /// the migration needs a stronger lock on the same table anyway.
@@ -20,7 +22,7 @@ const LOCK_TIMEOUT: &str = "20s";
 
 /// Whether the migration role is enabled or still has a session. Sessions are checked too, because a session stays
 /// open after the role's password has expired.
-const IS_RUNNING: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = current_database() || '_mig' \
+const IS_RUNNING: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = (SELECT {this_tenant} || '_mig') \
     AND (rolcanlogin AND rolvaliduntil > now() OR oid IN (SELECT usesysid FROM pg_stat_activity)))";
 /// Selects the fields of [`Published`] for each published table.
 const PUBLISHED: &str = "SELECT c.oid::regclass::text, c.relname::text, \
@@ -67,7 +69,7 @@ pub async fn prepare(server: &Server, tenant: &TenantId, script: Option<&Script>
     if !is_used(server) || !objects::installed(server).await?.contains(tenant) {
         return Ok(());
     }
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     // This takes the polling lock, so it waits for any stream that is adding a table to the publication.
     begin(&mut session).await?;
     let rows: Vec<Row> = sqlx::query_as(PUBLISHED).fetch_all(&mut session).await?;
@@ -92,7 +94,7 @@ pub async fn prepare(server: &Server, tenant: &TenantId, script: Option<&Script>
 
 /// Whether the migration role of the session's database is in use.
 pub(super) async fn is_running(session: &mut PgConnection) -> Result<bool, Error> {
-    Ok(sqlx::query_scalar(IS_RUNNING).fetch_one(session).await?)
+    Ok(sqlx::query_scalar(ours(with_this_tenant(IS_RUNNING))).fetch_one(session).await?)
 }
 
 /// Returns the statements that alter or drop something. If a statement mentions one of `functions`, the result also

@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = 63;
 /// The result names the original tenant only if the caller is allowed to see the original.
 pub fn copy(state: &State, id: &TenantId, is_visible: impl Fn(&TenantId) -> bool) -> Option<v1::TenantCopy> {
     let (copy, tenant) = (state.masks.copies.get(id)?, state.tenants.get(id)?);
-    let original = Some(&copy.original).filter(|original| is_visible(original));
+    let original = Some(&copy.original).filter(|original| *original != id && is_visible(original));
     let original_slug = original.and_then(|original| deleted::slug_of(state, original).ok());
     Some(v1::TenantCopy {
         tenant_id: id.to_string(),

@@ -378,6 +378,7 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             }
             StepResult::InvalidIndexes(invalid.oids)
         }
+        v1::step_report::Result::SourceClosed(closed) => StepResult::SourceClosed(closed.elapsed_ms),
         v1::step_report::Result::MovePlanned(plan) => StepResult::MovePlanned(online::plan_from_wire(&plan)),
         v1::step_report::Result::ChangesPublished(published) => online::published_from_wire(published)?,
         v1::step_report::Result::ServerReplaced(replaced) => {

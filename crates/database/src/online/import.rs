@@ -8,6 +8,9 @@
 pub const START: u8 = b'S';
 /// Begins a progress report. The rest is a `MoveProgress`.
 pub const PROGRESS: u8 = b'P';
+/// Begins the message before [`DONE`], from cluster version 12. The rest is the number of milliseconds since the source
+/// was closed, as 4 big-endian bytes.
+pub const CLOSED: u8 = b'C';
 /// Begins the last message, which reports that the source is closed and the copy is complete. The rest is lines of
 /// text that list what the CLI has verified.
 ///

@@ -220,6 +220,7 @@ impl Command {
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_2, order.create.needs_release_0_2())
                     .since_if(RELEASE_0_3, order.follow.is_some())
+                    .since_if(RELEASE_0_4, order.rehearsal)
                     .checked_as("tenant.import")
                     .detail(move || order.create.slug.to_string()),
             Command::Recover(order) => {

@@ -6,17 +6,18 @@
 //! permanent.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use prost::Message;
 use reeve_client::tunnel::{Event, Tunnel};
 use reeve_database::Error;
 use reeve_database::backup::bad_order;
-use reeve_database::online::import::{DONE, INTERRUPTED, PROGRESS, START};
+use reeve_database::online::import::{CLOSED, DONE, INTERRUPTED, PROGRESS, START};
 use reeve_database::online::{login, position};
 use reeve_database::scram::{quick_verifier, random_password};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::v1::MoveProgress;
 use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{MoveProgress, SourceClosed, step_report};
 use sqlx::Connection;
 use tokio::task::JoinSet;
 use zeroize::Zeroizing;
@@ -29,6 +30,13 @@ use crate::steps::relay::Relay;
 /// The maximum number of lines to keep from the client's report. These lines become the step's proof.
 const LINES_MAX: usize = 10;
 const LINE_CHARS_MAX: usize = 300;
+
+/// The client's last messages.
+struct Report {
+    lines: Vec<String>,
+    /// When the client reported that the source is closed, and for how many milliseconds it had been closed by then.
+    closed: Option<(Instant, u32)>,
+}
 
 pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::ReceiveChanges(order)), Some(services)) = (context.input, context.backups) else {
@@ -53,7 +61,7 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
     let answer = Zeroizing::new(format!("{database}\n{}", *password));
     tunnel.send(answer.as_bytes()).await;
     context.progress.note("following the source");
-    let mut lines = relay(context, database, &mut tunnel).await?;
+    let Report { mut lines, closed } = relay(context, database, &mut tunnel).await?;
 
     let options = context.hosting.server().bulk_options(database, database);
     let mut session = login::connect(&options.password(&password)).await?;
@@ -62,13 +70,18 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
     }
     let _ = session.close().await;
     lines.push("the client has closed the source, and the copy is marked complete".to_owned());
-    Ok(Proof { lines, ..Proof::default() })
+    let result = closed.map(|(received, ms)| {
+        let since = u32::try_from(received.elapsed().as_millis()).unwrap_or(u32::MAX);
+        step_report::Result::SourceClosed(SourceClosed { elapsed_ms: ms.saturating_add(since) })
+    });
+    Ok(Proof { lines, result, ..Proof::default() })
 }
 
 /// Relays the client's sessions and records its progress, until the client is done. Returns the client's report.
-async fn relay(context: &Context<'_>, database: &str, tunnel: &mut Tunnel) -> Result<Vec<String>, Error> {
+async fn relay(context: &Context<'_>, database: &str, tunnel: &mut Tunnel) -> Result<Report, Error> {
     let relay = Arc::new(Relay::for_side_database(context.hosting.server(), database));
     let mut sessions = JoinSet::new();
+    let mut closed = None;
     loop {
         while sessions.try_join_next().is_some() {}
         match tunnel.recv().await.ok_or_else(interrupted)? {
@@ -79,11 +92,16 @@ async fn relay(context: &Context<'_>, database: &str, tunnel: &mut Tunnel) -> Re
                     context.progress.set_move(progress);
                     context.progress.keep_alive();
                 }
+                Some((&CLOSED, ms)) => {
+                    let ms = <[u8; 4]>::try_from(ms).map_err(|_| unexpected())?;
+                    closed = Some((Instant::now(), u32::from_be_bytes(ms)));
+                }
                 Some((&DONE, report)) => {
                     let shown = |line: &str| -> String {
                         line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect()
                     };
-                    return Ok(String::from_utf8_lossy(report).lines().take(LINES_MAX).map(shown).collect());
+                    let lines = String::from_utf8_lossy(report).lines().take(LINES_MAX).map(shown).collect();
+                    return Ok(Report { lines, closed });
                 }
                 _ => return Err(unexpected()),
             },

@@ -20,7 +20,7 @@ use crate::session::{self, Session};
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("when").required(true).args(["after", "never"]),
-    after_help = "Examples:\n  reeve tenant expire cho-ray-test --after 7d --confirm cho-ray-test\n  reeve tenant expire cho-ray-test --never\n\nOnly a copy made by `reeve restore --as` can expire. A copy that has an expiry gets no scheduled backups, and is deleted without a final backup. A legal hold postpones the deletion."
+    after_help = "Examples:\n  reeve tenant expire cho-ray-test --after 7d --confirm cho-ray-test\n  reeve tenant expire cho-ray-test --never\n\nOnly a copy made by `reeve restore --as` or `reeve tenant import --rehearse` can expire. A copy that has an expiry gets no scheduled backups, and is deleted without a final backup. A legal hold postpones the deletion."
 )]
 pub struct Expire {
     /// The copy's id or slug

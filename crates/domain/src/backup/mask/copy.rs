@@ -19,6 +19,7 @@ pub const LIFETIME_MS_MAX: u64 = 3_650 * 86_400_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantCopy {
+    /// The copy's own id, if it is a rehearsal of an import and so has no original in the fleet.
     pub original: TenantId,
     pub masked: bool,
     /// `None`: the copy does not expire.

@@ -46,6 +46,8 @@ use crate::values::{Name, Slug};
 /// A restore keeps the database that it replaces. This is the maximum number of such databases per tenant. Each is a
 /// full copy on its group's disks.
 pub const KEPT_MAX: usize = 8;
+/// The tenant that a rehearsal of an import creates expires after this many days.
+pub const REHEARSAL_DAYS: u64 = 7;
 
 /// The backup or the point in time that a person asks to restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,6 +198,9 @@ pub struct Import {
     /// Set if the client applies the source's changes after the dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<SwitchMode>,
+    /// The tenant is a copy that expires. Jobs and change streams skip it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearsal: bool,
 }
 
 /// Restores a tenant of a lost group on another group.
@@ -268,10 +273,20 @@ pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -
         let why = format!("channel {channel} has no version {version}; its newest is {newest}");
         return Err(Refusal::field("import.schema_version", why));
     }
+    if order.rehearsal && order.follow.is_some() {
+        return Err(Refusal::field("import.rehearsal", "cannot follow, because that would close the source"));
+    }
     let source = Source::Upload { schema_version: order.schema_version };
     let mut restore = Restore::new(source, Purpose::NewTenant(None)).accepting(order.accept_differences);
     restore.follow =
         order.follow.map(|switch_mode| Online::new(Options { switch_mode, ..Options::default() }));
+    // Mark the copy first, so that the new tenant gets no stream from its channel.
+    if order.rehearsal {
+        let (id, expires) = (&order.create.id, Some(at.plus_millis(REHEARSAL_DAYS * 86_400_000)));
+        let copy = mask::copy::TenantCopy { original: id.clone(), masked: false, expires };
+        state.masks.copies.insert(id.clone(), copy);
+        crate::stream::cdc::mark_copy(state, id);
+    }
     into_new_tenant(state, at, actor, order.create, restore)
 }
 
@@ -463,7 +478,13 @@ impl Restore {
             Source::Server(_) | Source::InPlace => &[],
         };
         let before: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
-        let after: &[Goal] = &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate];
+        // Dropping a database waits for a checkpoint, so an import whose source is closed activates the tenant first.
+        let is_paused =
+            self.follow.is_some() && state.cluster.version >= crate::cluster::version::RELEASE_0_4;
+        let after: &[Goal] = match is_paused {
+            true => &[Goal::Probe, Goal::Audit, Goal::Activate, Goal::DropSideDatabase],
+            false => &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate],
+        };
         let (kind, goals) = match self.purpose {
             Purpose::Replace => (Kind::Restore, load.to_vec()),
             Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
@@ -618,6 +639,11 @@ impl Restore {
     }
 }
 
+/// Whether the tenant is in use although the operation has a step left. Undoing the operation would lose its writes.
+fn is_activated(operation: &Operation) -> bool {
+    operation.steps.iter().take(operation.cursor).any(|step| step.goal == Goal::Activate)
+}
+
 impl Workflow for Restore {
     /// Only a restore in place needs this check, because it may wait in the queue while the tenant changes. The other
     /// kinds of restore lock their tenant from the start.
@@ -684,7 +710,15 @@ impl Workflow for Restore {
             };
             server.replaced(state, data_time.min(at));
             Ok(())
+        } else if operation.is_running(Goal::ReceiveChanges) {
+            if let (Some(online), Some(StepResult::SourceClosed(ms))) = (&mut self.follow, result) {
+                online.source_closed = Some(Stamp(at.0.saturating_sub(ms.into())));
+            }
+            Ok(())
         } else if operation.is_running(Goal::Activate) {
+            if let Some(online) = &mut self.follow {
+                online.switched = online.source_closed.map(|_| at);
+            }
             self.activated(state, at, &operation.tenant)
         } else if let Source::Archive { take, .. } = &mut self.source {
             take.step_done(state, at, operation, result)
@@ -722,6 +756,9 @@ impl Workflow for Restore {
     }
 
     fn failure_warning(&self, operation: &Operation) -> Option<&'static str> {
+        if is_activated(operation) {
+            return Some("the empty database that the import replaced was not dropped");
+        }
         operation.is_running(Goal::ListArchive).then_some("the WAL archive's databases could not be listed")
     }
 
@@ -775,6 +812,9 @@ impl Workflow for Restore {
 
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let step = operation.steps.get(operation.cursor)?;
+        if is_activated(operation) {
+            return Some(("already active", "go back with `reeve tenant import --go-back`"));
+        }
         if step.goal == Goal::ReplaceServer {
             return Some(("being recovered", "its new group's server is being replaced; wait for that"));
         }

@@ -474,6 +474,7 @@ impl Command {
                 Description::new(OLDEST, "step.report", Requirement::Agent(&report.agent), Effect::Plain)
                     .since_if(RELEASE_0_1, report.result.is_some())
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::ArchiveListed(_) | StepResult::StatementsCleared)))
+                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::SourceClosed(_))))
                     .since_if(RELEASE_0_2, match &report.result {
                         Some(StepResult::ServerReplaced(_)) => true,
                         Some(StepResult::DatabaseLoaded(loaded)) =>

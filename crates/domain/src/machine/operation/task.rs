@@ -59,6 +59,8 @@ pub enum StepResult {
     ArchiveListed(relocation::unknown_databases::Listed),
     /// `pg_stat_statements` on the primary has no entry of a dropped database.
     StatementsCleared,
+    /// An import's source was closed this many milliseconds ago.
+    SourceClosed(u32),
 }
 
 /// How an operation goes on after a step has succeeded.

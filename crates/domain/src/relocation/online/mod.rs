@@ -78,6 +78,9 @@ pub struct Online {
     pub hold: Option<Hold>,
     pub closed: Option<Closed>,
     pub switched: Option<Stamp>,
+    /// When an import's client closed the source. An import has no hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_closed: Option<Stamp>,
 }
 
 /// The phase of an online move.
@@ -129,10 +132,11 @@ impl Online {
         Box::new(Online { options, ..Online::default() })
     }
 
-    /// The measured length of the pause. The pause begins when clients start to delay new transactions, and ends at
-    /// the switch.
+    /// The measured length of the pause. The pause begins when clients start to delay new transactions, or when an
+    /// import closes its source. It ends at the switch.
     pub fn paused_ms(&self) -> Option<u64> {
-        Some(self.switched?.millis_since(self.hold?.since))
+        let began = self.source_closed.or(self.hold.map(|hold| hold.since))?;
+        Some(self.switched?.millis_since(began))
     }
 }
 

@@ -28,6 +28,7 @@ fn with_settings(world: &TestCluster) -> Create {
 fn import(world: &TestCluster) -> backup::Command {
     backup::Command::Import(Box::new(Import {
         follow: None,
+        rehearsal: false,
         accept_differences: Accept::Nothing,
         create: with_settings(world),
         schema_version: None,

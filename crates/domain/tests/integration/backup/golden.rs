@@ -216,6 +216,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             "Backup.Import",
             Backup::Import(Box::new(Import {
                 follow: None,
+                rehearsal: false,
                 create: world.order(7, "hue", "vn", None),
                 schema_version: Some(3),
                 accept_differences: Accept::Nothing,
@@ -353,6 +354,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         leftovers: [TenantId::from_random(2)].into(),
         slugs: [(TenantId::from_random(1), reeve_domain::values::Slug::parse("cho-ray").unwrap())].into(),
     }));
+    let mut closed = replaced.clone();
+    closed.result = Some(StepResult::SourceClosed(700));
     let mut cleared = replaced.clone();
     cleared.result = Some(StepResult::StatementsCleared);
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
@@ -368,6 +371,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("ReportStep.ArchiveListed", Command::ReportStep(listed)),
+        ("ReportStep.SourceClosed", Command::ReportStep(closed)),
         ("ReportStep.StatementsCleared", Command::ReportStep(cleared)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),

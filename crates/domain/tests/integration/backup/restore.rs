@@ -134,6 +134,7 @@ fn a_clone_or_an_import_creates_a_tenant_and_a_failed_clone_leaves_nothing() {
     world.backup(clone(8)).unwrap();
     let import = Import {
         follow: None,
+        rehearsal: false,
         create: world.order(9, "imported", "eu", None),
         schema_version: Some(LOADED_VERSION),
         accept_differences: Accept::Nothing,

@@ -75,6 +75,17 @@ fn import(world: &TestCluster, mode: SwitchMode) -> backup::Command {
         schema_version: None,
         accept_differences: Accept::Nothing,
         follow: Some(mode),
+        rehearsal: false,
+    }))
+}
+
+fn rehearsal(world: &TestCluster, follow: Option<SwitchMode>) -> backup::Command {
+    backup::Command::Import(Box::new(Import {
+        create: world.order(9, "imported", "eu", None),
+        schema_version: None,
+        accept_differences: Accept::Nothing,
+        follow,
+        rehearsal: true,
     }))
 }
 
@@ -87,6 +98,7 @@ pub fn grown_commands() -> Vec<(&'static str, Command)> {
         ("Backup.Move.options", Command::Backup(moving)),
         ("Backup.Evacuate.options", Command::Backup(drain(EVERY_OPTION))),
         ("Backup.Import.follow", Command::Backup(import(&world, SwitchMode::Now))),
+        ("Backup.Import.rehearsal", Command::Backup(rehearsal(&world, None))),
     ];
     let id = start(&mut world, AUTOMATIC).unwrap();
     for (file, goal) in [
@@ -710,4 +722,35 @@ fn an_online_import_activates_the_tenant_after_the_copy_is_finished() {
     assert_eq!(world.finish(&id), Status::Done);
     let imported = &world.state.tenants[&tenant(9)];
     assert_eq!((imported.status, imported.schema.applied), (tenants::Status::Active, LOADED_VERSION));
+}
+
+#[test]
+fn an_imports_pause_ends_at_the_activation_after_which_nothing_undoes_it() {
+    let mut world = archiving();
+    world.backup(import(&world, SwitchMode::Now)).unwrap();
+    let id = world.operation(9);
+    world.run_until(&id, Goal::ReceiveChanges);
+    let mut report = world.step_report(&id, Outcome::Done).unwrap();
+    report.result = Some(StepResult::SourceClosed(700));
+    assert_eq!(world.say_report(report).outcome.as_ref().err(), None);
+
+    world.run_until(&id, Goal::DropSideDatabase);
+    assert_eq!(world.state.tenants[&tenant(9)].status, tenants::Status::Active);
+    assert!(online::of(world.op(&id)).unwrap().paused_ms() >= Some(700));
+    let cancel = operation::Cancel { operation: id.clone(), reason: String::new() };
+    assert!(world.say(Command::CancelOperation(cancel)).outcome.is_err());
+    step(&mut world, &id, Outcome::Failed);
+    assert_eq!(world.op(&id).status, Status::Done);
+    assert_eq!(world.state.tenants[&tenant(9)].status, tenants::Status::Active);
+}
+
+#[test]
+fn a_rehearsal_is_a_copy_that_expires() {
+    let mut world = archiving();
+    assert!(world.backup(rehearsal(&world, Some(SwitchMode::Now))).is_err());
+    world.backup(rehearsal(&world, None)).unwrap();
+    let id = world.operation(9);
+    assert_eq!(world.finish(&id), Status::Done);
+    assert!(world.state.cdc.copies.contains(&tenant(9)));
+    assert!(backup::mask::copy::expires(&world.state, &tenant(9)));
 }

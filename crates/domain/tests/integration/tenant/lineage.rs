@@ -107,6 +107,7 @@ fn a_receipt_names_every_copy_even_after_an_intermediate_copy_is_erased() {
     copy(&mut world, 2, 28, "unrelated", None);
     let import = Import {
         follow: None,
+        rehearsal: false,
         create: world.order(29, "imported", "vn", None),
         schema_version: None,
         accept_differences: Accept::Nothing,

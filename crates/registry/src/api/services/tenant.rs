@@ -65,6 +65,7 @@ impl TenantService for TenantHandler {
             Some(import) => Command::Backup(backup::Command::Import(Box::new(Import {
                 create: order,
                 follow: convert::online::follow_from_wire(&import)?,
+                rehearsal: import.rehearsal,
                 schema_version: import.schema_version,
                 accept_differences: Accept::new(import.accept_differences, import.accept_row_differences),
             }))),

@@ -40,14 +40,8 @@ const POLL: Duration = Duration::from_secs(1);
 /// How often the stream confirms its WAL position when there are no events to send.
 const IDLE_EVERY: Duration = Duration::from_millis(50);
 
-const IS_LOGICAL: &str = "SELECT current_setting('wal_level') = 'logical'";
 const TYPES: &str = "SELECT oid::bigint, format_type(CASE typtype WHEN 'd' THEN typbasetype ELSE oid END, NULL) \
     FROM pg_type WHERE typrelid = 0";
-/// Commits a WAL record, and returns an LSN just after the WAL that was flushed before that commit. The stream will
-/// reach that LSN even if the server is otherwise idle. The LSN that `pg_logical_emit_message` returns is not used,
-/// because on Aurora it may be unrelated to the stream's positions.
-const MARK_WAL: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint + 1 \
-    FROM set_config('synchronous_commit', 'local', true), pg_logical_emit_message(true, 'reeve', ''::text)";
 
 /// The parts of a stream that stay the same while its task runs.
 pub(super) struct Stream {
@@ -216,8 +210,7 @@ impl Stream {
             self.selection.check(&tables, None).map_err(Stop::Refused)?;
             self.progress.lock().report.accepted = true;
         }
-        let is_logical: bool = sqlx::query_scalar(IS_LOGICAL).fetch_one(server).await?;
-        if !is_logical {
+        if !slots::is_logical(server).await? {
             if !is_configurable {
                 slots::check_server(server).await?;
             }
@@ -259,7 +252,7 @@ impl Stream {
         objects::install(server, &mut session, &self.selection).await?;
         let tables = objects::reported(server, &mut session).await?;
         let types: Vec<(i64, String)> = sqlx::query_as(TYPES).fetch_all(&mut session).await?;
-        let edit = self.pending_edit(&mut session).await?;
+        let edit = self.pending_edit().await?;
         let catalog = Catalog {
             tables: tables.into_iter().map(|table| (table.id, table)).collect(),
             types: types.into_iter().map(|(id, name)| (id as u32, name)).collect(),
@@ -298,7 +291,7 @@ impl Stream {
     /// Returns the pending edit of the stream's rules, if there is one. This function writes a WAL record, and the
     /// edit takes effect at that record's LSN. The record must be written after the catalog is read, so read the
     /// catalog first.
-    async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
+    async fn pending_edit(&self) -> Result<Option<Edit<'_>>, Error> {
         let (applied, announced) = {
             let achieved = self.progress.lock();
             (achieved.report.applied_edit, achieved.announced_edit)
@@ -306,12 +299,9 @@ impl Stream {
         if self.earlier.is_empty() || applied >= self.order.edit {
             return Ok(None);
         }
-        // The first mark flushes any asynchronous commits, so that the second mark's LSN follows them.
-        sqlx::query(MARK_WAL).execute(&mut *session).await?;
-        let lsn: i64 = sqlx::query_scalar(MARK_WAL).fetch_one(session).await?;
         Ok(Some(Edit {
             earlier: &self.earlier,
-            lsn: lsn.unsigned_abs(),
+            lsn: slots::mark(self.server()).await?,
             is_announced: announced >= self.order.edit,
         }))
     }

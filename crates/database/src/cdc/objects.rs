@@ -25,6 +25,7 @@ pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
 /// The prefix of the streams' objects in the agent's schema.
 const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
+const FUNCTIONS: &str = include_str!("functions.sql");
 const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
 
 /// Creates both publications, and makes `ctl_owner` the owner of the second. The owner matters because [`DATABASES`]
@@ -55,6 +56,16 @@ const LOCK_OUT_MIGRATIONS: &str =
 /// Returns two booleans: whether this release's objects exist, and whether the objects of release 0.2 exist.
 const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
+/// Whether the installed functions describe tables with another query than `$1`.
+const IS_OUTDATED: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace \
+    WHERE nspname = '_reeve_agent' AND proname = 'cdc_follow' AND strpos(prosrc, $1) = 0)";
+const PUBLISHED: &str = "SELECT prrelid::bigint FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
+    WHERE pubname = $1";
+/// PostgreSQL cancels an autovacuum that has blocked a statement for `deadlock_timeout`.
+const CANCEL_VACUUM_SOON: &str = "SELECT set_config('deadlock_timeout', '20ms', false) \
+    WHERE has_parameter_privilege('deadlock_timeout', 'SET')";
+/// Limits the locks that one transaction holds.
+const TABLES_PER_STATEMENT: usize = 200;
 /// The databases that have the publications. `pg_shdepend` is a shared catalog, so no tenant's database has to be
 /// opened.
 const DATABASES: &str = "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
@@ -72,15 +83,7 @@ pub async fn install(
     if polling::is_used(server) {
         return polling::install(server, session, selection).await;
     }
-    let create = agent_schema::create(PREFIX, &INSTALL.replace("{tables}", TABLES));
-    let script = match begin(session).await? {
-        (true, _) => String::new(),
-        (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
-        _ => format!("{CREATE_PUBLICATIONS}; {create};"),
-    };
-    // This commit need not wait for the disk. The WAL is flushed when a slot is created, or at the next commit.
-    let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
-    sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut *session).await?;
+    create(session).await?;
 
     // Publish each table in its own transaction, so that this session cannot deadlock with a migration.
     for table in unfollowed(server, session, selection).await? {
@@ -93,6 +96,63 @@ pub async fn install(
         followed.map_err(|error| Error::from(error).of(format!("cannot publish table {}", table.name)))?;
     }
     Ok(true)
+}
+
+/// Like [`install`], but publishes many tables in each transaction. Use it only while no other session uses the
+/// database. Returns all tables, as [`describe`] does.
+pub async fn install_while_idle(
+    server: &Server,
+    session: &mut PgConnection,
+    selection: &Selection,
+) -> Result<Vec<Table>, Error> {
+    let publication = match polling::is_used(server) {
+        true => polling::create_publication(server, session).await.map(|()| polling::PUBLICATION)?,
+        false => create(session).await.map(|()| PUBLICATIONS[1])?,
+    };
+    let tables = describe(server, session).await?;
+    let published: Vec<i64> =
+        sqlx::query_scalar(PUBLISHED).bind(publication).fetch_all(&mut *session).await?;
+    let missing: Vec<String> = tables
+        .iter()
+        .filter(|table| selection.sends(table) && !published.contains(&i64::from(table.id)))
+        .map(|table| format!("ONLY {}", table.name.quoted()))
+        .collect();
+    sqlx::raw_sql(CANCEL_VACUUM_SOON).execute(&mut *session).await?;
+    for names in missing.chunks(TABLES_PER_STATEMENT) {
+        let add = format!("ALTER PUBLICATION {publication} ADD TABLE {}", names.join(", "));
+        sqlx::raw_sql(AssertSqlSafe(add)).execute(&mut *session).await?;
+    }
+    Ok(tables)
+}
+
+/// Replaces the functions that an earlier release has installed, if the database has them.
+pub async fn upgrade(session: &mut PgConnection) -> Result<(), Error> {
+    let is_outdated: bool = sqlx::query_scalar(IS_OUTDATED).bind(TABLES).fetch_one(&mut *session).await?;
+    if !is_outdated {
+        return Ok(());
+    }
+    let replace = match begin(session).await? {
+        (true, _) => agent_schema::create(PREFIX, &FUNCTIONS.replace("{tables}", TABLES)),
+        _ => String::new(),
+    };
+    sqlx::raw_sql(AssertSqlSafe(format!("{replace}; COMMIT"))).execute(session).await?;
+    Ok(())
+}
+
+/// Creates the publications and the event triggers, unless they exist.
+async fn create(session: &mut PgConnection) -> Result<(), Error> {
+    upgrade(session).await?;
+    let objects = INSTALL.replace("{functions}", FUNCTIONS).replace("{tables}", TABLES);
+    let create = agent_schema::create(PREFIX, &objects);
+    let script = match begin(session).await? {
+        (true, _) => String::new(),
+        (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
+        _ => format!("{CREATE_PUBLICATIONS}; {create};"),
+    };
+    // This commit need not wait for the disk. The WAL is flushed when a slot is created, or at the next commit.
+    let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
+    sqlx::raw_sql(AssertSqlSafe(script)).execute(session).await?;
+    Ok(())
 }
 
 /// The tables that hold rows, sorted by ID.

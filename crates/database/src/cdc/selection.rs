@@ -25,6 +25,16 @@ impl Selection {
         Ok(Selection { names: rules.tables.iter().cloned().collect(), masker: masker.transpose()? })
     }
 
+    /// Selects these tables, without masking. An empty list selects all tables.
+    pub fn of_names(names: &[String]) -> Selection {
+        Selection { names: names.iter().cloned().collect(), masker: None }
+    }
+
+    /// Whether the table is selected and its rows can be streamed.
+    pub fn sends(&self, table: &Table) -> bool {
+        table.problem.is_none() && self.includes(table)
+    }
+
     pub(super) fn is_masked(&self) -> bool {
         self.masker.is_some()
     }
@@ -133,7 +143,7 @@ impl Selection {
         let mut problems = self.problems(tables.iter());
         problems.retain(|problem| known.as_ref().is_none_or(|known| !known.contains(problem)));
         let Some(problems) = first_few(problems.into_iter()) else {
-            let mut sent = tables.iter().filter(|table| table.problem.is_none() && self.includes(table));
+            let mut sent = tables.iter().filter(|table| self.sends(table));
             return sent.try_for_each(|table| self.masker(table).map(drop));
         };
         let why = format!(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_proto::v1::StreamOrder;
+use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::{Instant, sleep};
 
 use super::RESEND_SUFFIX;
@@ -19,6 +20,7 @@ pub const STREAMS_MAX: usize = 100;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 const IN_USE: &str = "55006";
+const QUERY_CANCELED: &str = "57014";
 
 /// The maximum amount of WAL that a stream's slot may retain. If the agent runs the server, PostgreSQL enforces the
 /// same limit.
@@ -28,6 +30,16 @@ const WAL_BYTES_MAX: i64 = 4 << 30;
 /// whatever its name.
 const OURS: &str = "FROM pg_replication_slots WHERE datoid IN {our_databases} AND";
 const OF_STREAMS: &str = "slot_name ~ '^reeve_cdc_[0-9a-z]{12}_[0-9]+$'";
+
+/// Commits a WAL record, and returns an LSN just after the WAL that was flushed before that commit. The LSN that
+/// `pg_logical_emit_message` returns is not used, because on Aurora it may be unrelated to the streams' positions.
+const MARK_WAL: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint + 1 \
+    FROM set_config('synchronous_commit', 'local', true), pg_logical_emit_message(true, 'reeve', ''::text)";
+const IS_USABLE: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 \
+    AND database = current_database() AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost')";
+const CREATE: &str = "SELECT lsn::text FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
+const SKIP_TO_END: &str = "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn())::text \
+    FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database() AND NOT active";
 
 /// A stream's slot on this server.
 pub struct Slot {
@@ -40,8 +52,42 @@ pub struct Slot {
 /// The name of a stream's slot. Each generation of a stream has its own slot. Special characters in the stream's ID
 /// are replaced, so the name is safe to use in SQL.
 pub fn name(order: &StreamOrder) -> String {
-    let id = order.stream_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    format!("reeve_{id}_{}", order.generation)
+    name_of(&order.stream_id, order.generation)
+}
+
+/// Like [`name`], for any generation.
+pub fn name_of(stream: &str, generation: u64) -> String {
+    let id = stream.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    format!("reeve_{id}_{generation}")
+}
+
+/// Creates a slot without a snapshot, unless `database` has a usable slot of this name. PostgreSQL first waits for the
+/// open write transactions of all databases. Returns false if that takes longer than `limit`.
+pub async fn ensure(
+    server: &Server,
+    database: &str,
+    name: &str,
+    limit: Option<Duration>,
+) -> Result<bool, Error> {
+    let mut session = server.control(database).await?;
+    let is_usable: bool = sqlx::query_scalar(IS_USABLE).bind(name).fetch_one(&mut session).await?;
+    if is_usable {
+        return Ok(true);
+    }
+    remove(server, name).await?;
+    let limit_ms = limit.map_or(0, |limit| limit.as_millis());
+    let timeouts = format!("SET lock_timeout = 0; SET statement_timeout = {limit_ms}");
+    sqlx::raw_sql(AssertSqlSafe(timeouts)).execute(&mut session).await?;
+    match sqlx::query(CREATE).bind(name).execute(&mut session).await.map_err(Error::from) {
+        Err(error) if limit.is_some() && error.code() == QUERY_CANCELED => Ok(false),
+        created => created.map(|_| true),
+    }
+}
+
+/// Discards all changes that a slot in the session's database has retained so far.
+pub async fn skip_to_end(session: &mut PgConnection, name: &str) -> Result<(), Error> {
+    sqlx::query(SKIP_TO_END).bind(name).execute(session).await?;
+    Ok(())
 }
 
 /// The slots of all streams on the server.
@@ -130,4 +176,17 @@ pub async fn flushed_lsn(server: &Server) -> Result<u64, Error> {
     let query = sqlx::query_scalar("SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint");
     let lsn: i64 = query.fetch_one(server).await?;
     Ok(lsn.unsigned_abs())
+}
+
+/// Returns an LSN that follows every commit so far. A stream reaches that LSN even if the server is otherwise idle.
+pub async fn mark(server: &Server) -> Result<u64, Error> {
+    // The first mark flushes any asynchronous commits, so that the second mark's LSN follows them.
+    sqlx::query(MARK_WAL).execute(server).await?;
+    let lsn: i64 = sqlx::query_scalar(MARK_WAL).fetch_one(server).await?;
+    Ok(lsn.unsigned_abs())
+}
+
+/// Whether the server runs with `wal_level = logical`.
+pub async fn is_logical(server: &Server) -> Result<bool, Error> {
+    Ok(sqlx::query_scalar("SELECT current_setting('wal_level') = 'logical'").fetch_one(server).await?)
 }

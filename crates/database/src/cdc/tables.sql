@@ -11,15 +11,15 @@ SELECT c.oid AS id, c.relkind = 'r' AS has_rows, coalesce(r.ancestors, '{}') AS 
         'problem', CASE
             WHEN c.relpersistence = 'u' THEN 'it is unlogged'
             -- PostgreSQL 18 would refuse its updates.
-            WHEN c.relreplident = 'f' AND a.generated IS NOT NULL AND current_setting('server_version_num')::integer >= 180000
+            WHEN own.kind = 'f' AND a.generated IS NOT NULL AND current_setting('server_version_num')::integer >= 180000
                 THEN 'it has REPLICA IDENTITY FULL and a generated column'
-            WHEN c.relreplident = 'f' THEN NULL
-            WHEN c.relreplident = 'n' THEN 'it has REPLICA IDENTITY NOTHING'
+            WHEN own.kind = 'f' THEN NULL
+            WHEN own.kind = 'n' THEN 'it has REPLICA IDENTITY NOTHING'
             WHEN k.names IS NULL THEN 'it has no primary key'
             WHEN NOT k.indimmediate THEN 'its primary key is deferrable'
             WHEN k.is_generated THEN 'its key has a generated column'
             -- DROP INDEX CONCURRENTLY would remove the identity long before an event trigger could react.
-            WHEN c.relreplident = 'i' AND NOT EXISTS (
+            WHEN own.kind = 'i' AND NOT EXISTS (
                 SELECT FROM pg_constraint WHERE conrelid = c.oid AND conindid = k.indexrelid AND contype IN ('p', 'u'))
                 THEN 'its replica identity is a plain unique index; the index of a UNIQUE constraint works'
         END) AS description
@@ -52,12 +52,26 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                 'is_filled', a.atthasmissing) ORDER BY a.attnum) FILTER (WHERE a.attgenerated = '') AS stored,
             jsonb_agg(a.attname ORDER BY a.attnum) FILTER (WHERE a.attgenerated <> '') AS generated
         FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped) a
+    -- A move gives REPLICA IDENTITY FULL to tables without a usable key, and lists their own identities in the comment on
+    -- its publication. Streams use a table's own identity, so that a move does not change which tables they send.
+    CROSS JOIN LATERAL (
+        SELECT CASE WHEN c.relreplident = 'f' THEN (
+            SELECT jsonb_object_agg(entry ->> 'oid', entry)
+            FROM pg_publication p JOIN pg_description d ON (d.classoid, d.objoid) = (p.tableoid, p.oid),
+                jsonb_array_elements(CASE WHEN starts_with(p.pubname, 'reeve_move_') AND starts_with(d.description, '{"version":1,')
+                    AND pg_get_userbyid(p.pubowner) !~ '^t_[0-9a-f]{12}' THEN d.description::jsonb -> 'identities' END) AS entry
+        ) -> c.oid::text END AS replaced OFFSET 0) moved
+    CROSS JOIN LATERAL (
+        SELECT CASE WHEN moved.replaced IS NULL THEN c.relreplident::text WHEN moved.replaced ->> 'index' <> '' THEN 'i'
+            WHEN moved.replaced ->> 'kind' = 'nothing' THEN 'n' ELSE 'd' END AS kind) own
     LEFT JOIN LATERAL (
         SELECT i.indexrelid, i.indimmediate, columns.names, columns.is_generated
         FROM pg_index i, LATERAL (
             SELECT jsonb_agg(attname ORDER BY attnum) AS names, bool_or(attgenerated <> '') AS is_generated FROM pg_attribute
             WHERE attrelid = i.indrelid AND attnum = ANY (i.indkey[0:i.indnkeyatts - 1])) columns
-        WHERE i.indrelid = c.oid AND i.indisvalid AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END
+        WHERE i.indrelid = c.oid AND i.indisvalid AND CASE own.kind
+            WHEN 'i' THEN i.indisreplident OR moved.replaced ->> 'index' = (SELECT relname FROM pg_class WHERE oid = i.indexrelid)
+            ELSE i.indisprimary END
         LIMIT 1) k ON true
 WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND c.oid >= 16384 AND NOT starts_with(n.nspname, 'pg_')
     AND n.nspname NOT IN ('information_schema', '_reeve', '_reeve_agent')

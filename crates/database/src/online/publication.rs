@@ -74,7 +74,7 @@ const IS_UNFIT: &str = "SELECT EXISTS (SELECT FROM pg_publication p JOIN pg_publ
     AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
         AND CASE c.relreplident WHEN 'i' THEN i.indisreplident WHEN 'd' THEN i.indisprimary END))";
 
-/// The publication's comment.
+/// The publication's comment. `cdc/tables.sql` reads it too, and expects `version` to be the first field.
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
     version: u32,

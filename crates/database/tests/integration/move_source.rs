@@ -352,11 +352,21 @@ async fn a_slot_starts_at_its_snapshot_and_a_gap_is_detected(postgres: &Postgres
 async fn updates_succeed_when_the_tenant_also_has_a_change_stream(postgres: &Postgres) {
     let (_tenant, source, mut owner) = prepare(postgres, SCHEMA).await;
     let (mut admin, all) = (source.admin().await.unwrap(), Selection::default());
+    let problems = async |admin: &mut PgConnection| {
+        let tables = objects::describe(&postgres.server, admin).await.unwrap();
+        tables
+            .into_iter()
+            .map(|table| (table.name.table, table.problem.is_some(), table.key))
+            .collect::<Vec<_>>()
+    };
+    assert!(objects::install(&postgres.server, &mut admin, &all).await.unwrap());
+    let before = problems(&mut admin).await;
     publication::create(&source, &Progress::default()).await.unwrap();
     assert!(objects::install(&postgres.server, &mut admin, &all).await.unwrap());
+    assert_eq!(problems(&mut admin).await, before, "the move changed which tables are streamed");
     let streamed = "SELECT pubname::text FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
         WHERE prrelid = 'part'::regclass AND starts_with(pubname, 'reeve_cdc')";
-    assert_eq!(run(&mut owner, streamed).await.unwrap().len(), 1);
+    assert_eq!(run(&mut owner, streamed).await.unwrap().len(), 0);
     write_to_each(&mut owner).await;
     publication::check(&source, &mut source.admin().await.unwrap()).await.unwrap();
     publication::remove(&source).await.unwrap();

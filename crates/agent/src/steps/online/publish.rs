@@ -1,6 +1,7 @@
 //! The steps `publish_changes` and `unpublish_changes`, which run on the source server of an online move.
 
 use reeve_database::backup::bad_order;
+use reeve_database::cdc::objects;
 use reeve_database::online::publication::{self, TABLE_LOCKED};
 use reeve_database::online::source::Source;
 use reeve_database::scram::verifier;
@@ -18,6 +19,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     for name in publication::leftovers(&source).await? {
         publication::remove(&source.named(&name)).await?;
     }
+    // The functions of release 0.3 would stream the tables that get `REPLICA IDENTITY FULL` below.
+    objects::upgrade(&mut source.admin().await?).await?;
     let verifier = verifier(&password::create(context, source.name())?);
     let changed = publication::create(&source, context.progress).await?.len();
     Ok(Outcome::Done(Proof {

@@ -183,22 +183,7 @@ pub(super) async fn install(
     session: &mut PgConnection,
     selection: &Selection,
 ) -> Result<bool, Error> {
-    begin(session).await?;
-    let owner = server.owner_role();
-    let is_ours = sqlx::query_scalar(IS_OURS).bind(owner);
-    let create = match is_ours.fetch_optional(&mut *session).await? {
-        Some(true) => String::new(),
-        Some(false) => {
-            let why = format!("the publication {PUBLICATION} belongs to another role; drop or rename it");
-            return Err(Error::permanent("PUBLICATION", why));
-        }
-        None => format!(
-            "CREATE PUBLICATION {PUBLICATION}; ALTER PUBLICATION {PUBLICATION} OWNER TO {};",
-            quoted(owner)
-        ),
-    };
-    execute(session, format!("{create} COMMIT")).await?;
-
+    create_publication(server, session).await?;
     let journal = poll(server, session, Note::Nothing).await?.journal;
     let mut missing: Vec<Record> = journal.tables.into_values().collect();
     missing.retain(|record| record.membership.is_none() && record.is_wanted(selection));
@@ -215,6 +200,25 @@ pub(super) async fn install(
     }
     poll(server, session, Note::Nothing).await?;
     Ok(true)
+}
+
+/// Creates the publication without tables, unless it exists.
+pub(super) async fn create_publication(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
+    begin(session).await?;
+    let owner = server.owner_role();
+    let is_ours = sqlx::query_scalar(IS_OURS).bind(owner);
+    let create = match is_ours.fetch_optional(&mut *session).await? {
+        Some(true) => String::new(),
+        Some(false) => {
+            let why = format!("the publication {PUBLICATION} belongs to another role; drop or rename it");
+            return Err(Error::permanent("PUBLICATION", why));
+        }
+        None => format!(
+            "CREATE PUBLICATION {PUBLICATION}; ALTER PUBLICATION {PUBLICATION} OWNER TO {};",
+            quoted(owner)
+        ),
+    };
+    execute(session, format!("{create} COMMIT")).await
 }
 
 pub(super) async fn uninstall(session: &mut PgConnection) -> Result<(), Error> {

@@ -517,7 +517,7 @@ groups:
           runbook_url: docs/runbooks/IsolationFindingCritical.md
 
       - alert: IsolationFindingWarning
-        expr: max by (job, rule, region) (reeve_isolation_findings{severity="warning"}) > 0
+        expr: max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!="F16"}) > 0
         for: 5m
         labels:
           severity: warning

@@ -37,6 +37,9 @@ tests:
     input_series:
       - series: 'reeve_isolation_findings{job="reeve-registry", instance="n1", rule="F9", severity="warning", region="vn"}'
         values: '0 1 0 0 0 1x20'
+      # An adopted tenant that is not sealed raises no alert.
+      - series: 'reeve_isolation_findings{job="reeve-registry", instance="n1", rule="F16", severity="warning", region="vn"}'
+        values: '1x25'
     alert_rule_test:
       - eval_time: 2m
         alertname: IsolationFindingWarning

@@ -239,7 +239,7 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
     let probers = [Rule::Leak, Rule::Unproved];
     seeded.extend(own.into_iter().chain(probers));
     // The tests of external groups cover these rules.
-    seeded.extend([Rule::ForeignDatabase, Rule::OpenServer]);
+    seeded.extend([Rule::ForeignDatabase, Rule::OpenServer, Rule::OldLogin]);
     assert_eq!(seeded, Rule::ALL.into(), "a rule has no test violation");
 }
 

@@ -143,9 +143,13 @@ impl Report {
         let of_servers = self.findings.iter().filter(|finding| {
             finding.close_time.is_empty()
                 && !finding.detail.is_empty()
-                && Rule::parse(&finding.rule).is_some_and(Rule::is_of_external_servers)
+                && Rule::parse(&finding.rule)
+                    .is_some_and(|rule| rule.is_of_external_servers() || rule.is_expected())
         });
         let remedies = of_servers.map(|one| format!("To fix {} in {}: {}", one.rule, one.group, one.detail));
+        // All of a group's unsealed tenants have the same remedy.
+        let mut shown = std::collections::BTreeSet::new();
+        let remedies = remedies.filter(|remedy| shown.insert(remedy.clone()));
         let skipped = self.audited.iter().flat_map(|one| {
             let line = move |rule| format!("Not checked in {}: {rule}", one.group);
             one.not_checked.iter().map(line)

@@ -123,7 +123,7 @@ async fn every_kind_of_violation_is_reported_within_a_minute() -> Result<()> {
     let (broken, intruder) = break_every_wall(agent.postgres(), [&a, &b]).await?;
     let probers = [Rule::Leak, Rule::Unproved];
     let audits = Rule::ALL.into_iter().filter(|rule| !probers.contains(rule));
-    let audits = audits.filter(|rule| !rule.is_of_external_servers());
+    let audits = audits.filter(|rule| !rule.is_of_external_servers() && !rule.is_expected());
     ensure!(broken.keys().copied().eq(audits), "{broken:?}");
     until("every violation to be reported", FOUND_WITHIN, async || {
         tokio::time::sleep(Duration::from_secs(1)).await;

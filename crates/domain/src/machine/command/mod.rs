@@ -459,6 +459,7 @@ impl Command {
             Command::ReportFindings(order) =>
                 Description::new(OLDEST, "isolation.report", Requirement::Agent(&order.agent), Effect::Plain)
                     .since_if(RELEASE_0_3, order.opened.iter().any(|found| found.rule.is_of_external_servers()))
+                    .since_if(RELEASE_0_4, order.opened.iter().any(|found| found.rule.is_expected()))
                     .detail(move || order.summary()),
             Command::ReportReadiness(order) =>
                 Description::new(OLDEST, "tenant.readiness", Requirement::Agent(&order.agent), Effect::Plain)

@@ -362,9 +362,8 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
 
 fn findings(evaluation: &mut AlertEvaluation, state: &State) {
     let mut open: BTreeMap<(&Name, Severity), Vec<Occurrence>> = BTreeMap::new();
-    for finding in
-        state.findings.values().filter(|finding| finding.is_open() && !is_retired(state, &finding.group))
-    {
+    let unexpected = state.findings.values().filter(|finding| !finding.rule.is_expected());
+    for finding in unexpected.filter(|finding| finding.is_open() && !is_retired(state, &finding.group)) {
         let detail =
             format!("{} {} {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
         let all = open.entry((&finding.agent, finding.rule.severity())).or_default();

@@ -98,7 +98,7 @@ impl ObservedFinding {
     }
 
     /// Whether the finding prevents a tenant on this instance from becoming active. That is true of any finding about
-    /// that tenant, and of a critical finding about the whole instance.
+    /// that tenant except an expected one, and of a critical finding about the whole instance.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         bars(self.rule, self.tenant.as_ref(), tenant)
     }
@@ -118,7 +118,7 @@ impl Finding {
 
 fn bars(rule: Rule, of: Option<&TenantId>, tenant: &TenantId) -> bool {
     match of {
-        Some(of) => of == tenant,
+        Some(of) => of == tenant && !rule.is_expected(),
         None => rule.severity() == Severity::Critical,
     }
 }

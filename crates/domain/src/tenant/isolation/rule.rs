@@ -42,6 +42,8 @@ pub enum Rule {
     ForeignDatabase,
     /// An external server accepts connections without TLS, or without a password.
     OpenServer,
+    /// An adopted database is not sealed, so logins from before the adoption can connect to it.
+    OldLogin,
 }
 
 /// The severity of a finding or an alert.
@@ -65,7 +67,7 @@ impl Severity {
 
 impl Rule {
     /// All rules, in the order of their codes.
-    pub const ALL: [Rule; 17] = [
+    pub const ALL: [Rule; 18] = [
         Rule::Grant,
         Rule::Membership,
         Rule::Attribute,
@@ -81,11 +83,12 @@ impl Rule {
         Rule::Object,
         Rule::ForeignDatabase,
         Rule::OpenServer,
+        Rule::OldLogin,
         Rule::Leak,
         Rule::Unproved,
     ];
 
-    /// The rule's stable code in findings, metrics and runbooks: "F1" to "F15" for checks, "P1" and "P2" for probes.
+    /// The rule's stable code in findings, metrics and runbooks: "F1" to "F16" for checks, "P1" and "P2" for probes.
     pub fn code(self) -> &'static str {
         match self {
             Rule::Grant => "F1",
@@ -103,6 +106,7 @@ impl Rule {
             Rule::Object => "F13",
             Rule::ForeignDatabase => "F14",
             Rule::OpenServer => "F15",
+            Rule::OldLogin => "F16",
             Rule::Leak => "P1",
             Rule::Unproved => "P2",
         }
@@ -126,6 +130,7 @@ impl Rule {
             Rule::Object => "an object or a privilege could reach outside its database",
             Rule::ForeignDatabase => "tenants can connect to a database that Reeve did not create",
             Rule::OpenServer => "the server accepts connections without TLS or without a password",
+            Rule::OldLogin => "a login from before the adoption can connect to the database",
             Rule::Leak => "a probe succeeded where it must be refused",
             Rule::Unproved => "three probes in a row were inconclusive",
         }
@@ -155,12 +160,19 @@ impl Rule {
             | Rule::Object
             | Rule::ForeignDatabase
             | Rule::OpenServer
+            | Rule::OldLogin
             | Rule::Unproved => Severity::Warning,
         }
     }
 
-    /// Whether this rule applies only to external servers. Findings of such a rule are warnings that name no tenant,
-    /// so they never prevent a tenant from becoming active.
+    /// Whether a finding of this rule describes a state that the operator chose. Such a finding blocks no tenant, and
+    /// raises no alert.
+    pub fn is_expected(self) -> bool {
+        self == Rule::OldLogin
+    }
+
+    /// Whether this rule is about an external server as a whole. Findings of such a rule are warnings that name no
+    /// tenant, so they never prevent a tenant from becoming active.
     pub fn is_of_external_servers(self) -> bool {
         matches!(self, Rule::ForeignDatabase | Rule::OpenServer)
     }

@@ -148,7 +148,7 @@ reeve tenant suspend four
 reeve tenant delete gone --no-drill --confirm gone
 reeve tenant erase gone --confirm gone
 reeve tenant create three --region vn --allow-region eu --domain three.example --channel plain
-reeve tenant move three --to eu-1 --online-only --switch now
+reeve tenant move three --to eu-1 --online-only --switch now --allow-no-pitr
 reeve secret rotate three
 reeve tenant set three --quota 1GB
 reeve cdc create three --to "$sink_url/external-events.jsonl" --region eu --tables ward --bearer-token-file out/bearer-token

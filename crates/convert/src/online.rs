@@ -40,6 +40,9 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
         Some(wire) => Options {
             offline: wire.offline,
             online_only: wire.online_only,
+            // An older cluster can neither store these options, nor refuse a move that lacks them.
+            allow_major_upgrade: wire.allow_major_upgrade && state.cluster.version >= version::RELEASE_0_4,
+            allow_no_pitr: wire.allow_no_pitr && state.cluster.version >= version::RELEASE_0_4,
             max_pause_ms: millis(
                 "options.max_pause",
                 wire.max_pause.as_ref(),
@@ -107,6 +110,8 @@ fn options(from: Options) -> v1::MoveOptions {
     v1::MoveOptions {
         offline: from.offline,
         online_only: from.online_only,
+        allow_major_upgrade: from.allow_major_upgrade,
+        allow_no_pitr: from.allow_no_pitr,
         max_pause: from.max_pause_ms.map(duration),
         switch_mode: switch_mode.into(),
         transaction_wait: from.transaction_wait_ms.map(duration),

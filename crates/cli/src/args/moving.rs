@@ -64,6 +64,12 @@ pub struct MoveArgs {
     /// If an online move is not possible, fail instead of moving offline
     #[arg(long, conflicts_with = "offline")]
     pub online_only: bool,
+    /// Allow a target with a newer major version of PostgreSQL
+    #[arg(long)]
+    pub allow_major_upgrade: bool,
+    /// Allow a target on which a tenant loses point-in-time recovery
+    #[arg(long)]
+    pub allow_no_pitr: bool,
     #[command(flatten)]
     pub switching: SwitchArgs,
 }
@@ -75,6 +81,8 @@ impl MoveArgs {
         let options = v1::MoveOptions {
             offline: self.offline,
             online_only: self.online_only,
+            allow_major_upgrade: self.allow_major_upgrade,
+            allow_no_pitr: self.allow_no_pitr,
             max_pause: self.switching.max_pause.map(time::duration),
             switch_mode: self.switching.mode().into(),
             transaction_wait: self.switching.transaction_wait.map(time::duration),

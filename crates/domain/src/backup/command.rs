@@ -16,6 +16,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::{plan, switch};
 use crate::relocation::{evacuation, move_back, move_tenant};
 use crate::tenant::erasure::erase;
+use crate::tenant::location_history;
 
 /// A command about backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,7 @@ pub enum Command {
     RequestBaseJob(bases::Request),
     DrillTime(drill::Start),
     Reclaim(Box<restore::reclaim::Reclaim>),
+    BackfillLocations(location_history::Backfill),
 }
 
 impl Command {
@@ -98,6 +100,7 @@ impl Command {
             Command::Recover(order) => restore::recover(state, at, actor, order, None),
             Command::Evacuate(order) => evacuation::start(state, at, actor, order),
             Command::AdvanceEvacuation(order) => evacuation::advance(state, at, &order),
+            Command::BackfillLocations(order) => Ok(location_history::backfill(state, order)),
             Command::CancelEvacuation(order) => evacuation::cancel(state, at, &order),
             Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
             Command::Export(order) => export::start(state, at, actor, order),
@@ -243,11 +246,13 @@ impl Command {
                 Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
                     .detail(move || order.operation.to_string())
             }
             Command::PlanMove(order) =>
                 Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
                     .checked_as("tenant.plan_move")
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
@@ -272,11 +277,14 @@ impl Command {
                 Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
                     .detail(move || order.group.to_string())
             }
             Command::AdvanceEvacuation(order) =>
                 Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Pilot, Effect::Plain)
                     .detail(move || order.group.to_string()),
+            Command::BackfillLocations(_) =>
+                Description::new(RELEASE_0_4, "cluster.backfill_locations", Requirement::Pilot, Effect::Plain),
             Command::CancelEvacuation(order) =>
                 Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&order.group))
                     .detail(move || order.group.to_string()),

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audit::store::UsedStore;
 use crate::audit::store::regional::{self, region_of};
-use crate::backup::restore::window;
-use crate::backup::wal_archive::{self, deleted_tenants};
 use crate::backup::{Store, store};
 use crate::group::external::features::{self, Feature};
 use crate::group::{Group, Member};
@@ -14,6 +12,7 @@ use crate::machine::state::State;
 use crate::stream::cdc;
 use crate::tenant::Tenant;
 use crate::tenant::lineage::Family;
+use crate::tenant::location_history;
 use crate::values::Name;
 
 const ARCHIVE: &str = "WAL archive";
@@ -31,7 +30,7 @@ pub struct Location {
 pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let database = format!("database {}", tenant.id);
     let mut all = on_group(state, &tenant.placement.group, None, &database);
-    all.extend(besides_database(state, &tenant.id));
+    all.extend(besides_database(state, &tenant.id, now));
     for one in &family.relatives {
         let mut own = Vec::new();
         if let Some(clone) = state.tenants.get(&one.id) {
@@ -43,7 +42,7 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
             true => format!("of its earlier id {}", one.id),
             false => format!("of copy {}", one.name),
         };
-        for mut place in besides_database(state, &one.id) {
+        for mut place in besides_database(state, &one.id, now) {
             // All tenants of a group share its WAL archive. Do not prefix an archive's detail with `owner`, so that
             // the check below recognizes duplicates.
             if place.kind != ARCHIVE {
@@ -78,15 +77,22 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
     all
 }
 
-/// The locations of a tenant's data other than its live database: replaced databases, backups, WAL archives and the
-/// sinks of change streams. This also works for a deleted tenant.
-fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
+/// The locations of a tenant's data other than its live database: replaced databases, former groups, backups, WAL
+/// archives and the sinks of change streams. This also works for a deleted tenant.
+fn besides_database(state: &State, tenant: &TenantId, now: Stamp) -> Vec<Location> {
     let mut all = Vec::new();
     for kept in state.backups.get(tenant).iter().flat_map(|catalog| &catalog.kept) {
         let detail = format!("database {}, kept until {}", kept.name, kept.until.rfc3339());
         all.extend(on_group(state, &kept.group, Some("replaced database"), &detail));
     }
-    for (kind, name, detail) in stored(state, tenant) {
+    let holders = location_history::holders(state, tenant);
+    for visit in location_history::of(state, tenant, now) {
+        if !holders.contains(&visit.group) && now < visit.lingers_until() {
+            let detail = format!("held the rows at {}, so its WAL has them", visit.last.rfc3339());
+            all.extend(on_group(state, &visit.group, Some("former server"), &detail));
+        }
+    }
+    for (kind, name, detail) in stored(state, tenant, now) {
         let store = state.backup_stores.get(name);
         all.push(Location {
             kind,
@@ -110,14 +116,16 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
     all
 }
 
-/// The stores that have received PostgreSQL's audit records from any group that the tenant is or was on.
+/// The stores that have received PostgreSQL's audit records from any group that has held the tenant's rows.
 fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
     let created = if was_undeleted { family.created.unwrap_or(Stamp(0)) } else { tenant.created };
     let expired = Stamp(now.0.saturating_sub(state.checkpoints.retention_ms()));
     let since = if tenant.legal_hold { created } else { created.max(expired) };
     let mut stores = BTreeMap::new();
-    let audited = groups(state, &tenant.id).filter(|name| !features::lacks(state, name, Feature::AuditLog));
+    let visits = location_history::of(state, &tenant.id, now);
+    let groups = visits.iter().map(|visit| &visit.group);
+    let audited = groups.filter(|name| !features::lacks(state, name, Feature::AuditLog));
     for group in audited.filter_map(|name| state.groups.get(name)) {
         for member in &group.members {
             let written = regional::written_since(state, region_of(state, group, &member.name), since);
@@ -133,23 +141,15 @@ fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
     stores.into_values().map(location).collect()
 }
 
-/// The groups that a tenant is or was on.
-fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name> + use<'a> {
-    let earlier = deleted_tenants::stays(state, id).iter().map(|stay| &stay.group);
-    let stays = state.tenants.get(id).into_iter().flat_map(|tenant| window::stays(state, tenant));
-    stays.map(|(group, ..)| group).chain(earlier)
-}
-
 /// The groups whose disks hold the tenant's current database, or a replaced database that is still kept.
 pub(super) fn holders<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Group> {
-    let kept = state.backups.get(&tenant.id).into_iter().flat_map(|catalog| &catalog.kept);
-    let groups: BTreeSet<&Name> = kept.map(|kept| &kept.group).chain([&tenant.placement.group]).collect();
-    groups.into_iter().filter_map(|name| state.groups.get(name))
+    location_history::holders(state, &tenant.id).into_iter().filter_map(|name| state.groups.get(name))
 }
 
 /// The stores that hold the tenant's backups or WAL, and the copies of those stores.
 pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Store> {
-    let names: BTreeSet<&Name> = stored(state, &tenant.id).into_iter().map(|(_, name, _)| name).collect();
+    let names: BTreeSet<&Name> =
+        stored(state, &tenant.id, state.clock).into_iter().map(|(_, name, _)| name).collect();
     names
         .into_iter()
         .flat_map(|name| [state.backup_stores.get(name), store::copy::copy_of(state, name)])
@@ -185,7 +185,7 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
 }
 
 /// The tenant's data in backup stores, as (kind, store, description).
-fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Name, String)> {
+fn stored<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<(&'static str, &'a Name, String)> {
     let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
     if let Some(catalog) = state.backups.get(tenant) {
         for backup in catalog.backups.iter().map(|backup| &backup.at).chain(&catalog.incomplete) {
@@ -197,8 +197,9 @@ fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Nam
         ("backups", store, format!("{count} backup{plural}"))
     });
     // An archive holds the whole server's data, so it is listed even if it can no longer restore this tenant.
-    let archives: BTreeSet<(&Name, &Name)> = groups(state, tenant)
-        .flat_map(|group| wal_archive::of(state, group))
+    let archives: BTreeSet<(&Name, &Name)> = location_history::of(state, tenant, now)
+        .iter()
+        .flat_map(|visit| visit.archives(state))
         .map(|archive| (&archive.at.store, &archive.at.group))
         .collect();
     let archives =

@@ -20,6 +20,7 @@ use crate::stream::cdc;
 use crate::tenant::Tenant;
 use crate::tenant::isolation::{Finding, Rule, not_checked};
 use crate::tenant::lineage::Family;
+use crate::tenant::location_history;
 
 /// Facts about a tenant that do not come from State.
 #[derive(Clone, Copy, Debug)]
@@ -235,6 +236,7 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         );
         all.push((Outcome::NotChecked, evidence));
     }
+    all.extend(former_groups(state, tenant, seen.now));
     for (name, _) in seen.family.exports.keys().filter(|(_, masked)| !masked) {
         let evidence = format!("{name} was exported in the period, and Reeve cannot see where the files are");
         all.push((Outcome::NotChecked, evidence));
@@ -250,6 +252,36 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         "not counted: the registry's own records of the tenant, which are on every registry node{fleet}"
     );
     all.push((Outcome::Passed, evidence));
+    all
+}
+
+/// What may remain on the former groups in regions that the tenant does not allow.
+fn former_groups(state: &State, tenant: &Tenant, now: Stamp) -> Vec<Observation> {
+    let mut all = Vec::new();
+    for visit in location_history::of(state, &tenant.id, now) {
+        let name = &visit.group;
+        if state.groups.get(name).is_none_or(|group| tenant.regions.contains(&group.region)) {
+            continue;
+        }
+        all.push(if visit.is_abandoned {
+            (
+                Outcome::NotChecked,
+                format!("the database on the former group {name} may never have been dropped"),
+            )
+        } else if state.is_external(name) {
+            (Outcome::NotChecked, format!("the provider of the former group {name} may still have backups"))
+        } else {
+            (
+                Outcome::Passed,
+                format!("not counted: freed blocks and recycled WAL files on the former group {name}"),
+            )
+        });
+    }
+    if state.location_history.unread_until.is_some() {
+        let evidence =
+            "the moves and restores from before the upgrade to release 0.4 have not all been read yet";
+        all.push((Outcome::NotChecked, evidence.to_owned()));
+    }
     all
 }
 

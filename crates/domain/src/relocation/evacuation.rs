@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::consequences;
 use super::list_archive;
 use super::online::Options;
 use super::trial;
@@ -218,7 +219,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         listing: None,
         listing_operation: None,
         checks: match &order.plan {
-            Plan::Upgrade(upgrade) => upgrade.check(state, group)?,
+            Plan::Upgrade(upgrade) => upgrade.check(state, group, order.options.unwrap_or_default())?,
             Plan::Drain { .. } | Plan::Recover(_) => Vec::new(),
         },
     };
@@ -597,6 +598,15 @@ impl Evacuation {
         }
     }
 
+    /// The options of each move. By starting an upgrade, the operator has chosen the target's major version.
+    fn move_options(&self, state: &State) -> Option<Options> {
+        if !matches!(self.plan, Plan::Upgrade(_)) || !consequences::are_checked(state) {
+            return self.options;
+        }
+        let options = self.options.unwrap_or(Options { offline: true, ..Options::default() });
+        Some(Options { allow_major_upgrade: true, ..options })
+    }
+
     fn open_operation(
         &self,
         state: &mut State,
@@ -629,7 +639,7 @@ impl Evacuation {
                     },
                     accept_differences: self.accept_differences,
                     turn: SchedulingOptions { queue: true, ..SchedulingOptions::default() },
-                    options: self.options,
+                    options: self.move_options(state),
                     measured_bytes: entry.measured_bytes,
                 };
                 move_tenant::start(state, at, &self.actor, order)

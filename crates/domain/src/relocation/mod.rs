@@ -5,6 +5,7 @@
 //! Other modules call `move_tenant::involves` to find out whether a tenant is moving from or to a group. They use
 //! `online::other_operations` to check what is allowed during a tenant's online move.
 
+pub mod consequences;
 pub mod evacuation;
 pub mod former_slugs;
 pub mod list_archive;

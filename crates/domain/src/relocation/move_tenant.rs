@@ -10,6 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::consequences;
 use super::online::switch::{self, Closed};
 use super::online::{Online, Options, loadable, plan, supervise};
 use crate::backup::restore::differences::Accept;
@@ -67,7 +68,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     crate::group::integrity::guard::check_source(state, tenant)?;
     let mut task = Move {
         from: tenant.placement.group.clone(),
-        to: choose_target(state, tenant, order.to.as_ref())?,
+        to: choose_target(state, tenant, &order)?,
         take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
         accept_differences: order.accept_differences,
         online: None,
@@ -247,14 +248,16 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
 }
 
 /// Chooses a move's target. If `to` names a group, that group is the target. Otherwise `to` names a region, and
-/// defaults to the tenant's current region. Of the suitable groups in that region, the group with the fewest tenants
-/// is the target.
-pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
+/// defaults to the tenant's current region. Of the suitable groups in that region, those without [`consequences`] come
+/// first, and then those with the fewest tenants.
+pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Result<Name, Refusal> {
+    let (to, options) = (order.to.as_ref(), order.options.unwrap_or_default());
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
-        return check_target(state, tenant, group).map(|()| group.name.clone()).map_err(refuse);
+        return check_move(state, tenant, group, options).map(|()| group.name.clone()).map_err(refuse);
     }
-    let region = to.unwrap_or(&state.group(&tenant.placement.group)?.region);
+    let source = state.group(&tenant.placement.group)?;
+    let region = to.unwrap_or(&source.region);
     if !state.regions.contains_key(region) {
         return Err(refuse(format!("no group or region {region}; `reeve group ls` lists them")));
     }
@@ -265,10 +268,14 @@ pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -
     }
     let others = state.groups.values().filter(|g| g.region == *region && g.name != tenant.placement.group);
     let mut others: Vec<&Group> = others.collect();
-    others.sort_by_key(|group| state.databases_in(&group.name) + arrivals(state, &group.name));
+    others.sort_by_key(|group| {
+        let found =
+            consequences::are_checked(state).then(|| consequences::of(state, source, group, options).len());
+        (found, state.databases_in(&group.name) + arrivals(state, &group.name))
+    });
     let mut obstacles = Vec::new();
     for group in others {
-        match check_target(state, tenant, group) {
+        match check_move(state, tenant, group, options) {
             Ok(()) => return Ok(group.name.clone()),
             Err(why) => obstacles.push(why),
         }
@@ -276,6 +283,13 @@ pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -
     obstacles.truncate(3);
     obstacles.insert(0, format!("region {region} has no other group that can take tenant {}", tenant.slug));
     Err(refuse(obstacles.join("; ")))
+}
+
+/// Like [`check_target`], and also checks that the options allow the move's consequences.
+fn check_move(state: &State, tenant: &Tenant, target: &Group, options: Options) -> Result<(), String> {
+    check_target(state, tenant, target)?;
+    let source = state.groups.get(&tenant.placement.group);
+    source.map_or(Ok(()), |source| consequences::check(state, source, target, options))
 }
 
 /// Checks that the tenant fits the target, and that the target's PostgreSQL is not older than the source's.
@@ -319,7 +333,8 @@ impl Workflow for Move {
             return Err(tenant
                 .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
         }
-        check_target(state, tenant, state.group(&self.to)?).map_err(|why| Refusal::field("to", why))
+        let options = self.online.as_ref().map(|online| online.options).unwrap_or_default();
+        check_move(state, tenant, state.group(&self.to)?, options).map_err(|why| Refusal::field("to", why))
     }
 
     fn step_done(

@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::consequences;
 use super::evacuation::{Entry, Method, Progress};
+use super::online::Options;
 use crate::backup::store;
 use crate::group::external::features::{self, Feature};
 use crate::group::updates::software::{self, COLLATION_LIBRARIES, Software};
@@ -46,7 +48,12 @@ impl Check {
 impl Upgrade {
     /// Compares the two groups, and refuses the upgrade if it finds a problem that affects every tenant. Problems that
     /// affect only individual tenants are found later, by the trial loads.
-    pub(super) fn check(&self, state: &State, source: &Group) -> Result<Vec<Check>, Refusal> {
+    pub(super) fn check(
+        &self,
+        state: &State,
+        source: &Group,
+        options: Options,
+    ) -> Result<Vec<Check>, Refusal> {
         if !(1..=WAVE_SIZE_MAX).contains(&self.wave_size) {
             return Err(Refusal::field("wave_size", format!("must be 1 to {WAVE_SIZE_MAX}")));
         }
@@ -58,17 +65,15 @@ impl Upgrade {
             let why = "is fenced; unfence it, or use `reeve group recover` if it is lost";
             return Err(Refusal::field("group", why));
         }
-        if state.is_external(&source.name) || state.is_external(&target.name) {
-            return with_external(state, source, target);
+        let checks = match state.is_external(&source.name) || state.is_external(&target.name) {
+            true => with_external(state, source, target)?,
+            false => between_own_groups(state, source, target)?,
+        };
+        if !self.trial_only {
+            consequences::check(state, source, target, Options { allow_major_upgrade: true, ..options })
+                .map_err(refuse)?;
         }
-        let (old, new) = (primary_software(source)?, primary_software(target)?);
-        let members = members_software(target)?;
-        Ok(vec![
-            version(source, target)?,
-            extensions(old, new, &members),
-            collations(old, new, target)?,
-            pgbackrest(state, target, &members)?,
-        ])
+        Ok(checks)
     }
 
     /// The number of the wave that moves the tenant at `index`. Waves are numbered from 1.
@@ -108,6 +113,17 @@ impl Upgrade {
 
 fn refuse(why: String) -> Refusal {
     Refusal::field("to", why)
+}
+
+fn between_own_groups(state: &State, source: &Group, target: &Group) -> Result<Vec<Check>, Refusal> {
+    let (old, new) = (primary_software(source)?, primary_software(target)?);
+    let members = members_software(target)?;
+    Ok(vec![
+        version(source, target)?,
+        extensions(old, new, &members),
+        collations(old, new, target)?,
+        pgbackrest(state, target, &members)?,
+    ])
 }
 
 /// The checks for an upgrade from or to an external group. An agent cannot see what is installed on such a server.
@@ -204,6 +220,9 @@ fn pgbackrest(state: &State, target: &Group, members: &[(&Name, &Software)]) -> 
     let unable = unable.map(|(member, has)| format!("{member}: {}", has.pgbackrest_error));
     let (is_warning, detail) = match unable {
         None => (false, "can archive every member of the target".to_owned()),
+        Some(why) if archives && consequences::are_checked(state) => {
+            (true, format!("tenants have no point-in-time recovery there: {why}"))
+        }
         Some(why) if archives => {
             return Err(refuse(format!("tenants would have no point-in-time recovery there: {why}")));
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backup::{policy, wal_archive};
 use crate::machine::state::State;
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, location_history};
 use crate::values::Name;
 
 /// Lists each copy of the tenant's data, as a region and a description. If a backup store is mirrored to a second
@@ -27,6 +27,16 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
     for kept in catalog.iter().flat_map(|catalog| &catalog.kept) {
         add_group(&kept.group, &format!("the kept database {}", kept.name));
     }
+    let visits = location_history::of(state, &tenant.id, state.clock);
+    let holders = location_history::holders(state, &tenant.id);
+    for visit in visits.iter().filter(|_| location_history::is_kept(state)) {
+        if !holders.contains(&visit.group) && state.clock < visit.lingers_until() {
+            add_group(
+                &visit.group,
+                &format!("its rows, until {}, in the WAL", visit.lingers_until().rfc3339()),
+            );
+        }
+    }
 
     let mut add_store = |name: &Name, what: String| {
         let second = state.store_copies.iter().filter(|(_, copy)| copy.of == *name);
@@ -45,15 +55,18 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
     for (store, count) in backups {
         add_store(store, format!("{count} backup{}", if count == 1 { "" } else { "s" }));
     }
-    for archive in archives(state, tenant) {
+    let archives = match location_history::is_kept(state) {
+        true => visits.iter().flat_map(|visit| visit.archives(state)).map(|archive| &archive.at).collect(),
+        false => archives_in_release_0_3(state, tenant),
+    };
+    for archive in archives {
         add_store(&archive.store, format!("the WAL archive of group {}", archive.group));
     }
     copies
 }
 
-/// The WAL archives that may hold the tenant's data. All archives of the tenant's current group are included. An
-/// archive of a former group is included if it covers a time when the tenant had a database on that group.
-fn archives<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
+/// The WAL archives that release 0.3 counts. A cluster below version 12 must decide as that release does.
+fn archives_in_release_0_3<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
     let mut found: Vec<_> = wal_archive::of(state, &tenant.placement.group).iter().collect();
     if let Some(catalog) = state.backups.get(&tenant.id) {
         // After a move, the old database stays on the former group for `kept_ms`. That group's base backups include

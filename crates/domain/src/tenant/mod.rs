@@ -14,6 +14,7 @@ pub mod isolation;
 pub mod limits;
 pub mod lineage;
 pub mod locale;
+pub mod location_history;
 pub mod maintenance;
 pub mod readiness;
 pub mod resolve;

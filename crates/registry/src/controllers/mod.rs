@@ -20,6 +20,7 @@ mod history_cache;
 mod integrity;
 mod keys;
 mod liveness;
+mod location_history;
 mod maintenance;
 mod migrations;
 mod operations;
@@ -61,6 +62,7 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(evacuations::run(node.clone(), stop.clone()));
     tasks.spawn(integrity::run(node.clone(), stop.clone()));
     tasks.spawn(keys::run(node.clone(), stop.clone()));
+    tasks.spawn(location_history::run(node.clone(), stop.clone()));
     tasks.spawn(maintenance::run(node.clone(), stop.clone()));
     tasks.spawn(migrations::run(node.clone(), stop.clone()));
     tasks.spawn(operations::run(node.clone(), stop.clone()));

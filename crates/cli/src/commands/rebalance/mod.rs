@@ -65,7 +65,13 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
     if session.cluster_version().await? < RELEASE_0_3 {
         return Err(Failure::too_old(NOT_MOVED, "`reeve rebalance`"));
     }
-    let options = MoveArgs { offline: false, online_only: true, switching: args.switching };
+    let options = MoveArgs {
+        offline: false,
+        online_only: true,
+        allow_major_upgrade: false,
+        allow_no_pitr: false,
+        switching: args.switching,
+    };
     let mut plan = make_plan(&args, options, session).await?;
     let mut summary = plan.summary();
     if !plan.moves.is_empty() {

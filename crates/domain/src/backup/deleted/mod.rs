@@ -318,6 +318,7 @@ pub(super) fn inherit(
         }
         Ok(())
     })?;
+    tenant::location_history::inherit(state, former, tenant);
     let (backups, stays, policy) = super::edit(state, former, |c| {
         c.restore_failure = None;
         (std::mem::take(&mut c.backups), std::mem::take(&mut c.former), c.policy)

@@ -89,6 +89,7 @@ fn rest(state: &State) -> State {
         store_checks: Default::default(),
         store_copies: Default::default(),
         evacuations: Default::default(),
+        location_history: Default::default(),
         migrations: Default::default(),
         maintenance: Default::default(),
         ..state.clone()

@@ -17,7 +17,7 @@ use crate::machine::event::Event;
 use crate::machine::operation::{self, Operation, Status as End};
 use crate::machine::state::State;
 use crate::secret::Sealed;
-use crate::tenant::{Placement, Status, Tenant, resolve};
+use crate::tenant::{Placement, Status, Tenant, location_history, resolve};
 
 /// Random values generated in advance: an audit key for each tenant that appears only in agents' records, and a seed
 /// for salts.
@@ -174,6 +174,9 @@ fn take_over(
     };
     if let Some(known) = &known {
         unplace(state, known);
+        if known.placement.group != hosted.placement.group {
+            location_history::record(state, &id, &known.placement.group);
+        }
     }
     state.tombstones.remove(&id);
     state.add_tenant(Tenant {

@@ -19,6 +19,7 @@ use crate::ids::NodeId;
 use crate::machine::command::Command;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::location_history;
 
 /// The formats of a log entry. Each pair holds a cluster version and the format that this version introduced.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
@@ -76,6 +77,10 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
         let why = format!("node {behind} is not known to know version {}; upgrade it first", order.to);
         return Err(Refusal::Fenced(why));
     }
+    let had_history = location_history::is_kept(state);
     state.cluster.version = order.to;
+    if !had_history && location_history::is_kept(state) {
+        location_history::rebuild(state);
+    }
     Ok(Change::of("cluster".to_owned()))
 }

@@ -28,7 +28,7 @@ use crate::schema::{Channel, ChunkHash, StoredChunk};
 use crate::secret::Sealed;
 use crate::tenant::credential::CredentialHolder;
 use crate::tenant::isolation::Finding;
-use crate::tenant::{Class, Status, Tenant, erasure};
+use crate::tenant::{Class, Status, Tenant, erasure, location_history};
 use crate::values::{Claim, Name};
 
 /// The registry's state. A field that is marked "left out" is omitted when the state is serialized or hashed.
@@ -155,6 +155,9 @@ pub struct State {
     /// while empty.
     #[serde(default, skip_serializing_if = "crate::backup::mask::Masks::is_empty")]
     pub masks: crate::backup::mask::Masks,
+    /// The groups that have held each tenant's rows. Left out while empty.
+    #[serde(default, skip_serializing_if = "location_history::LocationHistory::is_empty")]
+    pub location_history: location_history::LocationHistory,
     /// The tenants that were erased. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub erasures: OrdMap<TenantId, erasure::erase::Erasure>,
@@ -449,6 +452,7 @@ impl State {
                 self.open.insert(operation.id.clone());
             }
         }
+        location_history::record_operation(self, &operation);
         self.operations.insert(operation.id.clone(), Arc::new(operation));
     }
 
@@ -465,6 +469,7 @@ impl State {
         let Some(tenant) = self.tenants.get(id).cloned() else {
             return;
         };
+        location_history::record(self, id, &tenant.placement.group);
         backup::deleted::remember(self, at, &tenant);
         if self.policies.are_in_force() {
             let resource = Resource::of(self, &tenant);
@@ -518,6 +523,9 @@ impl State {
     pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
         let before = self.tenant(id)?.placement.group.clone();
         crate::stream::cdc::database_replaced(self, id, before != *group);
+        if before != *group {
+            location_history::record(self, id, &before);
+        }
         self.placed.entry(before).or_default().remove(id);
         self.placed.entry(group.clone()).or_default().insert(id.clone());
         self.edit_tenant(id, at, |tenant| {

@@ -43,6 +43,12 @@ pub struct Options {
     /// Fail instead of falling back to an offline move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub online_only: bool,
+    /// The target may run a newer major version of PostgreSQL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_major_upgrade: bool,
+    /// The target may lack the point-in-time recovery that the source has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_no_pitr: bool,
 }
 
 /// When the switch may begin. In every mode, the copy must first have caught up with the source.
@@ -112,6 +118,10 @@ pub struct MoveProgress {
 }
 
 impl Options {
+    pub(crate) fn allows_consequences(&self) -> bool {
+        self.allow_major_upgrade || self.allow_no_pitr
+    }
+
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         if self.offline && self.online_only {
             let why = "a move cannot be both offline and online only; leave out one of the two";

@@ -140,7 +140,7 @@ pub(crate) fn start(
 ) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     let from = tenant.placement.group.clone();
-    let to = move_tenant::choose_target(state, tenant, order.to.as_ref())?;
+    let to = move_tenant::choose_target(state, tenant, &order)?;
     let online = begin(state, &order, order.options.unwrap_or_default(), &from, &to)?;
     let new = NewTask {
         id: order.operation,

@@ -10,8 +10,8 @@ use crate::group::integrity::guard;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTED};
 use crate::machine::state::State;
-use crate::relocation::move_tenant;
-use crate::relocation::online::plan;
+use crate::relocation::online::{Options, plan};
+use crate::relocation::{consequences, move_tenant};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -107,10 +107,9 @@ fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
 fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let (source, target) = (&from.name, &to.name);
     let has_standby = |group: &Group| group.servers(state).count() > 1;
-    // A rebalance never changes a tenant's major PostgreSQL version, because a move to a newer version cannot be
-    // reversed. Operators change the version with a group upgrade.
-    if from.major_version() != to.major_version() {
-        return Some(format!("groups {source} and {target} run different major versions of PostgreSQL"));
+    // No operator has chosen this target, so the move must have no consequence that needs a choice.
+    if let Some(consequence) = consequences::of(state, from, to, Options::default()).into_iter().next() {
+        return Some(consequence.description);
     }
     if has_standby(from) && !has_standby(to) {
         return Some(format!("group {source} has a standby, and group {target} has none"));

@@ -12,6 +12,7 @@ use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Kind, Operation, StepResult, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::location_history;
 use crate::values::{Name, Slug};
 
 /// Starts or repeats the erasure of a deleted tenant.
@@ -258,16 +259,11 @@ fn find_locations(
         erasure.ids.extend(ids_in(catalog).cloned());
     }
     let mut regions: BTreeSet<&Name> = BTreeSet::new();
+    for visit in erasure.ids.iter().flat_map(|id| location_history::of(state, id, at)) {
+        regions.extend(state.groups.get(&visit.group).map(|group| &group.region));
+        erasure.groups.entry(visit.group).or_default();
+    }
     for catalog in erasure.ids.iter().filter_map(|id| state.backups.get(id)) {
-        let last = catalog.deleted.iter().map(|deleted| &deleted.group);
-        let groups = last
-            .chain(catalog.departures.iter().map(|departure| &departure.group))
-            .chain(catalog.former.iter().map(|stay| &stay.group))
-            .chain(catalog.kept.iter().map(|kept| &kept.group));
-        for group in groups {
-            erasure.groups.entry(group.clone()).or_default();
-            regions.extend(state.groups.get(group).map(|group| &group.region));
-        }
         regions.extend(catalog.deleted.iter().flat_map(|deleted| &deleted.profile.regions));
         let stores = references(catalog).filter_map(|backup| state.backup_stores.get(&backup.store));
         regions.extend(stores.map(|store| &store.region));
@@ -386,6 +382,9 @@ impl Workflow for Erase {
             erasure.stores.entry(store.clone()).or_default().get_or_insert(at);
         }
         for id in &self.ids {
+            if location_history::holders(state, id).contains(group) {
+                location_history::record(state, id, group);
+            }
             backup::edit(state, id, |catalog| {
                 catalog.kept.retain(|kept| kept.group != *group);
                 catalog.backups.retain(|backup| !stores.contains(&backup.at.store));

@@ -4,7 +4,7 @@
 //! The receipt is computed from the current State, so an entry changes to "gone" only once the deletion has been
 //! reported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::erase::{self, Erasure};
 use crate::backup::wal_archive::{self, Archive};
@@ -13,6 +13,7 @@ use crate::ids::Stamp;
 use crate::machine::state::State;
 use crate::tenant::isolation::Rule;
 use crate::tenant::lineage::{Family, Relative};
+use crate::tenant::location_history::{self, Visit};
 use crate::values::Name;
 
 /// A primary takes a full base backup at least this often, and checks daily whether one is due.
@@ -45,10 +46,11 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
 
 /// The entries of a receipt. `keep_ms` is how long scheduled backups of the registry are kept, if any are taken.
 pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
-    let mut entries = databases(state, erasure);
+    let visits: Vec<Visit> = erasure.ids.iter().flat_map(|id| location_history::of(state, id, now)).collect();
+    let mut entries = databases(state, erasure, &visits);
     entries.extend(statements(state, erasure));
     entries.extend(stores(state, erasure));
-    entries.extend(wal_archives(state, erasure));
+    entries.extend(wal_archives(state, erasure, family, visits, now));
     entries.extend(copies(state, erasure, family));
     entries.extend(outside_the_fleet(family));
     if state.was_restored() {
@@ -59,6 +61,10 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
              moves, exports or keys; an unrecorded archive holds the tenant's rows and does not expire; \
              `reeve backup restore-server STORE --root-key FILE` lists the archives that a store really has",
         ));
+    }
+    if state.location_history.unread_until.is_some() {
+        let why = "the registry has not finished reading the moves and restores from before the upgrade to release 0.4";
+        entries.push(entry("groups of earlier operations", Fate::NotChecked, why));
     }
     entries.push(registry_backups(erasure, keep_ms, now));
     entries.extend(keys(state, erasure));
@@ -91,7 +97,7 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
 
 const REPEAT: &str = "run `reeve tenant erase` again";
 
-fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
+fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
     let one = |(name, verified): (&Name, &Option<Stamp>)| {
         let subject = format!("databases on group {name}");
         let is_usable = state.groups.get(name).is_some_and(|group| !group.fenced);
@@ -117,6 +123,13 @@ fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
         }
     };
     let mut entries: Vec<Entry> = erasure.groups.iter().map(one).collect();
+    // An erasure by release 0.3 missed the targets of failed and cancelled moves.
+    let groups: BTreeSet<&Name> = visits.iter().map(|visit| &visit.group).collect();
+    for name in groups.into_iter().filter(|name| !erasure.groups.contains_key(*name)) {
+        let why =
+            format!("the group once held the tenant's rows, and the erasure did not look there; {REPEAT}");
+        entries.push(entry(format!("databases on group {name}"), Fate::NotChecked, why));
+    }
     if entries.is_empty() {
         let why = "the registry no longer knows the tenant's groups, and lists no kept copy of it";
         entries.push(entry("databases", Fate::NotChecked, why));
@@ -322,16 +335,27 @@ fn listed(names: &[&str]) -> String {
 
 /// The entries for WAL archives. An archive holds the data of all tenants of its group, encrypted with one passphrase.
 /// A single tenant cannot be erased from the archive, so the tenant's rows remain until they expire.
-fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
+fn wal_archives(
+    state: &State,
+    erasure: &Erasure,
+    family: &Family,
+    mut visits: Vec<Visit>,
+    now: Stamp,
+) -> Vec<Entry> {
+    // A deleted copy leaves its rows in the archives of its groups too, even if making the copy failed.
+    let copies = family.relatives.iter().filter(|one| !one.masked && !one.hidden);
+    let deleted = copies.filter(|one| !state.tenants.contains_key(&one.id));
+    visits.extend(deleted.flat_map(|one| location_history::of(state, &one.id, now)));
+    let unknown = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
+    for group in erasure.groups.keys().chain(unknown) {
+        let last = erasure.groups.get(group).copied().flatten().unwrap_or(erasure.requested);
+        visits.push(Visit { group: group.clone(), last, is_abandoned: false });
+    }
+    visits.sort_by_key(|visit| visit.last);
+    let latest: BTreeMap<&Name, &Visit> = visits.iter().map(|visit| (&visit.group, visit)).collect();
     let mut entries = Vec::new();
-    let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
-    for group in erasure.groups.keys().chain(named) {
-        let verified = erasure.groups.get(group).copied().flatten();
-        // Add a day: a base backup that began before the erasure may have finished after it.
-        let cutoff = verified.unwrap_or(erasure.requested).plus_millis(DAY_MS);
-        let reaches_back = |a: &&Archive| a.ranges().first().is_none_or(|range| range.from <= cutoff);
-        let archives = wal_archive::of(state, group).iter();
-        let holding: Vec<&Archive> = archives.filter(reaches_back).collect();
+    for (group, visit) in latest {
+        let (cutoff, holding) = (visit.lingers_until(), visit.archives(state));
         if holding.is_empty() && !state.is_external(group) {
             let why =
                 "the registry lists no archive of the group that is old enough to hold the tenant's rows";

@@ -13,6 +13,7 @@ use reeve_domain::relocation::online::switch::SetHold;
 use reeve_domain::relocation::unknown_databases::Listed;
 use reeve_domain::relocation::{evacuation, move_back, move_tenant};
 use reeve_domain::tenant::Delete;
+use reeve_domain::tenant::location_history::{Backfill, Visit};
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp, TenantId};
 
@@ -276,6 +277,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         (
             "Backup.AdvanceEvacuation",
             Backup::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation: operation() }),
+        ),
+        (
+            "Backup.BackfillLocations",
+            Backup::BackfillLocations(Backfill {
+                visits: vec![(
+                    tenant(),
+                    Visit { group: name("vn-1"), last: Stamp(1_000), is_abandoned: true },
+                )],
+                is_last: true,
+            }),
         ),
         ("Backup.CancelEvacuation", Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") })),
         (

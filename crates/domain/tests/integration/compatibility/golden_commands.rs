@@ -421,6 +421,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     }));
     grown.extend(replication());
     grown.extend(crate::relocation::upgrade::golden_commands());
+    grown.extend(crate::relocation::consequences::golden_commands());
     grown.extend(crate::backup::golden::commands().into_iter().skip(1));
     grown.extend(crate::schema::migrations::golden::commands().into_iter().skip(1));
     grown.extend(crate::group::usage::commands().into_iter().skip(1));

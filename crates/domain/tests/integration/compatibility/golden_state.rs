@@ -243,6 +243,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         external_groups: _,
         // Covered by the log in `replay.rs`.
         masks: _,
+        location_history: _,
         key_failures: _,
         silent: _,
         damage: _,

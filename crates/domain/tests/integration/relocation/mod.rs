@@ -1,5 +1,6 @@
 //! Tests of moves, drains, upgrades and recoveries.
 
+pub mod consequences;
 pub mod evacuation;
 pub mod move_tenant;
 pub mod online;

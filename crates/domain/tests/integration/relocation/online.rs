@@ -37,6 +37,8 @@ const AUTOMATIC: Options = Options {
     switch_mode: SwitchMode::Automatic,
     transaction_wait_ms: None,
     online_only: false,
+    allow_major_upgrade: false,
+    allow_no_pitr: false,
 };
 const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC };
 pub const EVERY_OPTION: Options =
@@ -290,8 +292,8 @@ fn if_the_registry_knows_of_an_obstacle_the_move_runs_offline_or_is_refused() {
     for (cause, obstacle) in causes {
         let mut world = archiving();
         cause(&mut world);
-        assert_refused(start(&mut world, MANUAL), obstacle);
-        let limit = |ms| Options { max_pause_ms: Some(ms), ..AUTOMATIC };
+        assert_refused(start(&mut world, Options { allow_no_pitr: true, ..MANUAL }), obstacle);
+        let limit = |ms| Options { max_pause_ms: Some(ms), allow_no_pitr: true, ..AUTOMATIC };
         assert_refused(start(&mut world, limit(1_500)), "about 25 s, and the limit is 1.5 s");
         let id = start(&mut world, limit(25_000)).unwrap();
         let plan = online::of(world.op(&id)).unwrap().plan.clone().unwrap();

@@ -106,7 +106,7 @@ fn a_tenant_that_the_registry_no_longer_knows_is_erased_from_every_store_by_its_
     assert_eq!(world.op(&operation).steps.len(), 2);
     world.finish(&operation);
     assert!(matches!(fate(&world, 1, "backups and key in store eu"), Fate::Gone(_)));
-    assert_eq!(fate(&world, 1, "databases"), Fate::NotChecked);
+    assert!(matches!(fate(&world, 1, "databases on group vn-1"), Fate::Gone(_)));
 }
 
 #[test]

@@ -6,5 +6,6 @@ pub mod erase;
 pub mod isolation;
 pub mod lineage;
 pub mod locale;
+mod location_history;
 pub mod maintenance;
 pub mod rotation;

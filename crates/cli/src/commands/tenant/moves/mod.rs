@@ -32,7 +32,8 @@ pub struct Move {
     tenant: String,
     /// The target group or region
     ///
-    /// For a region, the tenant goes to the group with the fewest tenants.
+    /// For a region, the tenant goes to the group with the fewest tenants. Groups that keep the tenant's major version
+    /// and its point-in-time recovery come first.
     #[arg(long, value_name = "GROUP|REGION")]
     to: String,
     #[command(flatten)]
@@ -69,6 +70,7 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         ..Default::default()
     };
     let response = send(session, slug, request).await?;
+    warn(session, &response);
     let operation = wait::started(response.operation)?;
     if !operation.move_status.as_ref().is_some_and(|status| status.online) {
         let plan = Plan::offline(response.obstacles, response.expected_offline_pause_ms);
@@ -105,6 +107,7 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
         ..planner.request(&tenant.id, &args.to)
     };
     let mut response = send(session, slug, request.clone()).await?;
+    warn(session, &response);
     let plan = planner.plan(&response).await?;
     if let Some(why) = planner.refusal(&plan) {
         return Err(Failure::new(Exit::Conflict, format!("{slug} would not move"), why));
@@ -130,6 +133,12 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
         ..operation.move_status.take().unwrap_or_default()
     });
     args.trial.print(session, would, operation)
+}
+
+fn warn(session: &Session, response: &v1::MoveTenantResponse) {
+    for warning in &response.warnings {
+        session.say(&format!("warning: {warning}"));
+    }
 }
 
 async fn send(

@@ -4,6 +4,7 @@ use reeve_domain::backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Status;
 use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::online::Options as MoveOptions;
 use reeve_domain::tenant::Class;
 use reeve_domain::tenant::limits::{Set, SetQuota, quota_of};
 use reeve_domain::{OperationId, Refusal, group};
@@ -21,7 +22,7 @@ fn allow(world: &mut TestCluster, regions: &str) -> Result<(), Refusal> {
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
     world.start(|operation| {
         backup::Command::Move(move_tenant::Start {
-            options: None,
+            options: Some(MoveOptions { offline: true, allow_no_pitr: true, ..MoveOptions::default() }),
             measured_bytes: None,
             tenant: tenant(1),
             operation,

@@ -18,7 +18,7 @@ use crate::fixture::{TestCluster, name};
 const GIB: u64 = 1 << 30;
 
 /// An update that changes nothing.
-fn unchanged(tenant: u64) -> Set {
+pub fn unchanged(tenant: u64) -> Set {
     Set {
         update: Update {
             tenant: TenantId::from_random(tenant),
@@ -40,7 +40,7 @@ fn quota(bytes: u64, blocks_growth: bool, size_bytes: Option<u64>) -> Set {
     Set { quota: Some(SetQuota { quota, size_bytes }), ..unchanged(1) }
 }
 
-fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
+pub fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
     let command = Command::Usage(Order::SetLimits(Box::new(order)));
     world.say(command).outcome.map(drop)
 }

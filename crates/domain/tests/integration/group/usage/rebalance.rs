@@ -11,7 +11,7 @@ use reeve_domain::tenant::{Class, Status, Tenant};
 use reeve_domain::{Stamp, backup};
 
 use super::GIB;
-use crate::backup::fixture::tenant;
+use crate::backup::fixture::{folder_store, tenant};
 use crate::backup::wal_archive::archiving;
 use crate::fixture::{TestCluster, name};
 use crate::relocation::online::order;
@@ -150,6 +150,9 @@ fn another_region_is_used_only_if_the_tenant_and_the_request_allow_it() {
     fleet.without_report = "vn-2";
     assert!(!fleet.plan().contains("eu-1"), "{}", fleet.plan());
     fleet.edit_both(|tenant| tenant.regions.push(name("eu")));
+    assert!(!fleet.plan().contains("to eu-1"), "region eu archives no WAL: {}", fleet.plan());
+    let store = backup::store::Add { pitr_days: Some(7), ..folder_store("eu", "eu") };
+    fleet.world.backup(backup::Command::AddStore(store)).unwrap();
     let plan = fleet.plan();
     assert!(plan.starts_with("bach-mai to eu-1") && plan.contains("to region eu"), "{plan}");
     fleet.request.region = Some(name("vn"));
@@ -174,7 +177,7 @@ fn the_plan_names_the_obstacle_to_a_move() {
         (|fleet| _ = fleet.world.up("vn-2", true), "would not be online: agent vn-2"),
         (
             |fleet| _ = fleet.world.report_member("vn-2", |facts| facts.postgres_version = "18.1".into()),
-            "different major versions",
+            "from PostgreSQL 15 to 18",
         ),
         (
             |fleet| {

@@ -8,8 +8,8 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Goal;
-use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::{self, plan, switch};
+use reeve_domain::relocation::{consequences, move_tenant};
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
 use reeve_proto::error::{self, Reason};
@@ -53,6 +53,9 @@ pub(super) async fn start(
         options,
         measured_bytes: options.and(measured_bytes),
     };
+    if wire.validate_only {
+        allow_consequences(&ctx.state(), &mut order);
+    }
     let command = intent(Command::Move(order.clone()), key);
     let outcome = ctx.propose_or_dry_run(call, permit.clone(), command, wire.validate_only).await?;
     let (id, _) = operation_of(&outcome)?;
@@ -68,6 +71,10 @@ pub(super) async fn start(
         return Ok(response);
     };
     (response.from_group, response.to_group) = (from.to_string(), to.to_string());
+    if let Some((source, target)) = outcome.state.groups.get(from).zip(outcome.state.groups.get(to)) {
+        let found = consequences::of(&outcome.state, source, target, options.unwrap_or_default());
+        response.warnings = found.iter().map(ToString::to_string).collect();
+    }
     if !wire.options.as_ref().is_some_and(|options| options.offline) {
         response.obstacles = plan::obstacles(&outcome.state, from, to);
     }
@@ -80,6 +87,16 @@ pub(super) async fn start(
         response.plan_operation = id.to_string();
     }
     Ok(response)
+}
+
+/// Lets a dry run to a named group go on whatever its consequences, as other dry runs need no confirmation. The
+/// operator then sees the whole plan, with a warning for each option that the real move needs.
+fn allow_consequences(state: &State, order: &mut move_tenant::Start) {
+    let names_group = order.to.as_ref().is_some_and(|to| state.groups.contains_key(to));
+    if let Some(options) = order.options.as_mut().filter(|_| names_group && consequences::are_checked(state))
+    {
+        (options.allow_major_upgrade, options.allow_no_pitr) = (true, true);
+    }
 }
 
 async fn size(ctx: &HandlerContext, tenant: &TenantId) -> Option<u64> {

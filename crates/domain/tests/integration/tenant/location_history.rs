@@ -127,6 +127,7 @@ fn a_failed_import_is_erased_from_its_group() {
         schema_version: None,
         accept_differences: Accept::Nothing,
         follow: None,
+        rehearsal: false,
     };
     world.backup(Backup::Import(Box::new(import))).unwrap();
     world.fail_at(&OperationId::from_random(9), Goal::LoadDatabase, "LOAD_FAILED");

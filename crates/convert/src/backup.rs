@@ -196,6 +196,11 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
         replace_time: Some(time::timestamp(kept.replaced)),
         keep_until: Some(time::timestamp(kept.until)),
     });
+    let leftovers = catalog.leftovers.iter().map(|leftover| v1::MoveLeftover {
+        group: leftover.group.to_string(),
+        operation_id: leftover.operation.to_string(),
+        time: Some(time::timestamp(leftover.since)),
+    });
     v1::BackupSummary {
         tenant_id: id.to_string(),
         slug: deleted::slug_of(state, id).map(ToString::to_string).unwrap_or_default(),
@@ -217,6 +222,7 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
             error: drill.error.clone().unwrap_or_default(),
         }),
         replaced: replaced.collect(),
+        move_leftovers: leftovers.collect(),
         delete_time: deleted::get(state, id).map(|deleted| time::timestamp(deleted.at)),
         undelete_until: deleted::undelete_until(state, id).map(time::timestamp),
         window: Some(wal_archive::window(state, id, now))

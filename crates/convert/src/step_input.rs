@@ -66,6 +66,9 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         }
         (Task::TimeDrill(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::ListArchive(listing), _) => list_archive(&listing.archive, listing.micros),
+        (Task::RemoveLeftover(removal), Goal::DropSideDatabase) => {
+            drop(vec![backup::staged_database(&operation.tenant, &removal.leftover.operation)])
+        }
         (Task::Expire(expire), Goal::DropSideDatabase) => drop(expire.databases.clone()),
         (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
             backups: expire.backups.iter().map(backup_ref).collect(),

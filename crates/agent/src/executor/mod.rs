@@ -448,7 +448,7 @@ impl StepExecutor {
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // A successful move drops the roles on the source group, and a failed move drops them on the target
             // group. Either way, the tenant is on another group.
-            Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
+            Goal::DropRoles | Goal::RemoveCopy => drop(self.ordered.lock().remove(tenant)),
             Goal::CreateRoles | Goal::AdoptDatabase if undo => drop(self.ordered.lock().remove(tenant)),
             Goal::Probe if !undo => drop(self.proved.lock().insert(tenant.clone())),
             _ => {}

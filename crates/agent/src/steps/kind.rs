@@ -205,7 +205,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         // This step briefly closes the server, so the member leaves `Mode::Primary`. That cancels every step that
         // must run on the primary. With `Primary` here, this step would therefore cancel itself.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
-        Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::EraseTenant | Goal::RemoveCopy => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Read),
         Goal::PlanMove => (Operation, NoProgress, Primary, false, Unused),
         // These steps of an online move can take days if an operator has to approve the switch to the copy. The

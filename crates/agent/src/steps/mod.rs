@@ -125,6 +125,7 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
         Goal::FreezeWrites => Box::pin(relocate::freeze(context)),
         Goal::ConfirmFreeze => Box::pin(relocate::confirm_freeze(context)),
         Goal::RetireDatabase => Box::pin(relocate::retire(context)),
+        Goal::RemoveCopy => Box::pin(relocate::remove_copy(context)),
         Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
         Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => Box::pin(backup::forward(context)),
         Goal::DropDatabase => Box::pin(database::mark_and_drop(context)),
@@ -197,6 +198,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         | Goal::ReplaceServer
         | Goal::UnpublishChanges
         | Goal::RetireDatabase
+        | Goal::RemoveCopy
         | Goal::DropDatabase
         | Goal::DropRoles
         | Goal::Activate

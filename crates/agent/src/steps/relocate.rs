@@ -1,5 +1,5 @@
 //! The steps that run on the source group when a tenant is moved: `freeze_writes`, `confirm_freeze` and
-//! `retire_database`.
+//! `retire_database`. Also `remove_copy`, which runs on the target of a move that was undone without it.
 //!
 //! If the agent runs the server, the tenant can still read while its database is frozen. An external server cannot be
 //! made to refuse only writes, so there the tenant cannot connect at all.
@@ -19,7 +19,7 @@ use reeve_host::sessions::POLL_INTERVAL;
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
-use super::Context;
+use super::{Context, database, hba, roles};
 use crate::hosting::{Hosting, MAY_END, disable};
 
 /// How long open transactions get to finish when sessions must reconnect.
@@ -233,4 +233,13 @@ async fn disown(server: &Server, database: &str, roles: &[String]) -> Result<(),
     }
     statements.extend(reeve_database::roles::disown(server, roles, &owner));
     server.execute_ending_blockers(database, &statements).await
+}
+
+/// Undoes a move's steps on its target. Keeps any database that was left here when the tenant moved away earlier.
+pub(super) async fn remove_copy(context: &Context<'_>) -> StepResult {
+    let outcomes =
+        [hba::close(context).await?, database::undo_create(context).await?, roles::drop(context).await?];
+    let lines =
+        outcomes.into_iter().flat_map(|(Outcome::Done(proof) | Outcome::AlreadyTrue(proof))| proof.lines);
+    Ok(Outcome::Done(Proof { lines: lines.collect(), ..Proof::default() }))
 }

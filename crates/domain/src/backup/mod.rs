@@ -78,6 +78,9 @@ pub struct Catalog {
     /// inherits this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<restore::window::Stay>,
+    /// What undone moves have left on targets that were fenced or lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<crate::relocation::leftovers::Leftover>,
 }
 
 /// Names one backup in a store.
@@ -200,7 +203,10 @@ impl Catalog {
 
     /// Whether anything is left to restore or to delete.
     fn holds_data(&self) -> bool {
-        !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
+        !(self.backups.is_empty()
+            && self.incomplete.is_empty()
+            && self.kept.is_empty()
+            && self.leftovers.is_empty())
     }
 
     /// Returns the newest backup whose key is missing. Returns `None` if a verified backup is newer than that backup.
@@ -226,7 +232,7 @@ impl Catalog {
 
     /// Why an ended operation failed. A cancellation is not a failure. If a person cancelled the operation, this
     /// records the time, which pauses the tenant's scheduled operations.
-    fn failure_of(&mut self, operation: &Operation, at: Stamp) -> Option<Failure> {
+    pub(crate) fn failure_of(&mut self, operation: &Operation, at: Stamp) -> Option<Failure> {
         if operation.reason == operation::CANCELLED {
             self.cancelled = Some(at);
         }

@@ -137,6 +137,9 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     if let Some(obstacle) = obstacle(state, group, tenant.class) {
         return Err(format!("group {name} {obstacle}"));
     }
+    if let Some(why) = crate::relocation::leftovers::obstacle(state, tenant, name) {
+        return Err(why);
+    }
     if let Some(why) = encryption::obstacle(state, group, encryption::is_required_by(state, tenant)) {
         return Err(why);
     }

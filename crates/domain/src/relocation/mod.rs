@@ -8,6 +8,7 @@
 pub mod consequences;
 pub mod evacuation;
 pub mod former_slugs;
+pub mod leftovers;
 pub mod list_archive;
 pub mod move_back;
 pub mod move_tenant;

@@ -103,6 +103,7 @@ fn is_known(state: &State, lost: &Name, id: &TenantId, end: Stamp) -> bool {
         || state.tenant(id).is_ok_and(is_to_be_recovered)
         || window::has_left_since(state, id, lost, end)
         || move_tenant::involves(state, id, lost)
+        || super::leftovers::is_on(state, id, lost)
 }
 
 /// The tenants that the registry can account for. Their databases may be dropped from a restored server, except for
@@ -248,6 +249,7 @@ pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
         && !is_placed
         && !state.tombstones.contains_key(id)
         && !move_tenant::involves(state, id, group)
+        && !super::leftovers::is_on(state, id, group)
 }
 
 /// Whether an unknown database can be left out of the alert for a retired group (a lost group whose recovery is

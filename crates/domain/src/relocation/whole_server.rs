@@ -152,6 +152,7 @@ fn has_other_databases(state: &State, group: &Name) -> bool {
     let mut recoveries = state.evacuations.values().filter(|e| e.ended.is_none());
     kept.any(|kept| kept.group == *group)
         || super::unknown_databases::are_kept_on(state, group)
+        || super::leftovers::are_on(state, group)
         || moving.any(|o| super::move_tenant::involves(state, &o.tenant, group))
         || recoveries.any(|evacuation| evacuation.target() == Some(group))
 }

@@ -391,6 +391,8 @@ pub struct Summary {
     restore_error: String,
     last_drill: Option<Drill>,
     replaced: Vec<Replaced>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    move_leftovers: Vec<MoveLeftover>,
     delete_time: String,
     undelete_until: String,
     /// The times to which the tenant can be restored.
@@ -448,6 +450,14 @@ struct Replaced {
     keep_until: String,
 }
 
+/// What an undone move has left on a fenced or lost target.
+#[derive(Serialize)]
+struct MoveLeftover {
+    group: String,
+    operation_id: String,
+    time: String,
+}
+
 impl From<v1::BackupSummary> for Summary {
     fn from(summary: v1::BackupSummary) -> Summary {
         let drill = |drill: v1::Drill| Drill {
@@ -461,6 +471,11 @@ impl From<v1::BackupSummary> for Summary {
             group: kept.group,
             replace_time: time(kept.replace_time),
             keep_until: time(kept.keep_until),
+        };
+        let leftover = |left: v1::MoveLeftover| MoveLeftover {
+            group: left.group,
+            operation_id: left.operation_id,
+            time: time(left.time),
         };
         Summary {
             tenant_id: summary.tenant_id,
@@ -479,6 +494,7 @@ impl From<v1::BackupSummary> for Summary {
             restore_error: summary.restore_error,
             last_drill: summary.last_drill.map(drill),
             replaced: summary.replaced.into_iter().map(replaced).collect(),
+            move_leftovers: summary.move_leftovers.into_iter().map(leftover).collect(),
             delete_time: time(summary.delete_time),
             undelete_until: time(summary.undelete_until),
             window: summary.window.map(Into::into),
@@ -501,6 +517,7 @@ impl Summary {
             (self.last_drill.as_ref().is_some_and(|drill| !drill.error.is_empty()), "drill failed"),
             (!self.restore_error.is_empty(), "restore failed"),
             (!self.expiry_error.is_empty(), "expiry failed"),
+            (!self.move_leftovers.is_empty(), "copy left by a move"),
             (self.legal_hold, "legal hold"),
         ];
         let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
@@ -518,6 +535,10 @@ impl Show for Summary {
             let (from, until) = (to_the_second(&kept.replace_time), to_the_second(&kept.keep_until));
             format!("{from}, kept on {} until {until}", kept.group)
         });
+        let leftovers = self
+            .move_leftovers
+            .iter()
+            .map(|left| format!("on {}, until it is up and not fenced ({})", left.group, left.operation_id));
         let never = self.latest.is_some().then(|| "never".to_owned());
         let origin = if self.own_policy { "" } else { " (the fleet's default)" };
         let policy = format!("{}; keeps {}{origin}", every(self.policy.every_ms), self.policy.retention());
@@ -532,6 +553,7 @@ impl Show for Summary {
             ("restorable times", self.window.as_ref().map(|window| window.text.clone()).unwrap_or_default()),
             ("last drill", self.last_drill.as_ref().map(drill).or(never).unwrap_or_default()),
             ("replaced", replaced.collect::<Vec<_>>().join("\n")),
+            ("left by a move", leftovers.collect::<Vec<_>>().join("\n")),
             ("backup error", self.backup_error.clone()),
             ("restore error", self.restore_error.clone()),
             ("expiry error", self.expiry_error.clone()),

@@ -15,6 +15,7 @@ use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::relocation::leftovers::{self, Removal};
 use crate::values::Name;
 
 /// The maximum number of backups that one operation deletes.
@@ -26,8 +27,8 @@ const AT_ONCE_MAX: usize = 100;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The group whose primary does the work. If this group holds expired databases of the tenant, the operation drops
-    /// those and deletes no backups.
+    /// The group whose primary does the work. If this group holds the leftover of a move or expired databases of the
+    /// tenant, the operation drops those and deletes no backups.
     pub group: Name,
 }
 
@@ -99,7 +100,11 @@ pub(crate) fn expired_databases<'a>(
 }
 
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    open(state, at, actor, order, true)
+    let leftover = leftovers::removable(state, &order.tenant).find(|one| one.group == order.group).cloned();
+    match leftover {
+        Some(leftover) => Removal { leftover }.start(state, at, actor, order.tenant, order.operation),
+        None => open(state, at, actor, order, true),
+    }
 }
 
 pub(crate) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard) -> Result<Change, Refusal> {

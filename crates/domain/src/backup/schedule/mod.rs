@@ -13,6 +13,7 @@ use crate::group::liveness::AgentLiveness;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::{self, Goal, Kind, Lock};
 use crate::machine::state::State;
+use crate::relocation::leftovers;
 use crate::relocation::online::other_operations;
 use crate::tenant::Tenant;
 use crate::values::Name;
@@ -228,8 +229,13 @@ fn backups_and_drills(state: &State, now: Stamp) -> Vec<(Stamp, Due)> {
 fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<(Stamp, Due)> {
     let in_use = expire::in_use(state);
     let expiry = |(tenant, catalog): (&TenantId, &std::sync::Arc<Catalog>)| {
+        let left = leftovers::removable(state, tenant).find(|left| usable.contains_key(&left.group));
+        // The cancellation of a move must not delay the removal of its leftover.
+        let counts = |at: Stamp| left.is_none_or(|left| at > left.since);
         let failure = catalog.expiry_failure.as_ref();
-        if was_cancelled(catalog, now) || failure.is_some_and(|f| now.millis_since(f.at) < EXPIRY_RETRY_MS) {
+        if (was_cancelled(catalog, now) && catalog.cancelled.is_some_and(counts))
+            || failure.is_some_and(|f| counts(f.at) && now.millis_since(f.at) < EXPIRY_RETRY_MS)
+        {
             return None;
         }
         let mut databases = expire::expired_databases(state, tenant, now);
@@ -238,7 +244,7 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             databases.clear();
         }
         let with_database = databases.iter().map(|kept| &kept.group).find(|g| usable.contains_key(g));
-        let group = with_database.or_else(|| {
+        let group = left.map(|left| &left.group).or(with_database).or_else(|| {
             let backups = expire::expired_backups(state, tenant, &in_use, now);
             let region = &state.backup_stores.get(&backups.first()?.store)?.region;
             let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);

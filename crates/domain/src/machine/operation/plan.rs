@@ -7,6 +7,7 @@ use crate::machine::operation::{
     has_lost_its_standby, plan_queue,
 };
 use crate::machine::state::State;
+use crate::relocation::leftovers;
 use crate::relocation::online::supervise;
 use crate::tenant::credential::{self, is_drained, is_leaked};
 use crate::values::Name;
@@ -180,7 +181,9 @@ pub fn decide_next(
             direction,
         }))
     };
-    if supervise::is_overdue(state, operation, liveness, now) {
+    if supervise::is_overdue(state, operation, liveness, now)
+        || leftovers::lost_target(state, operation, now).is_some()
+    {
         return overdue();
     }
     if step.goal == Goal::DrainClients {

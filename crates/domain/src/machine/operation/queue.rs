@@ -321,6 +321,7 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     let why = "it was open in the backup that the registry was restored from; check its tenant";
     let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
     report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
+    crate::relocation::leftovers::forget_all(state);
     let queued: Vec<Operation> = state.queued_operations().cloned().collect();
     for mut operation in queued {
         let holds = holds_its_tenant(state, &operation);

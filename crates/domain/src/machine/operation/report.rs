@@ -12,6 +12,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::relocation::leftovers;
 use crate::relocation::online::{other_operations, supervise, switch};
 use crate::tenant::credential::rotate;
 use crate::tenant::{self, allowlist};
@@ -189,6 +190,9 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     if switch::is_holding(&operation) {
         return end_pause(state, at, operation);
     }
+    if let Some(target) = leftovers::lost_target(state, &operation, at).cloned() {
+        return leave_target(state, at, operation, &target);
+    }
     let index = operation.cursor;
     let step = &operation.steps[index];
     let due = step.started.map(|s| s.plus_millis(step.timeout_ms));
@@ -228,6 +232,31 @@ fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<C
     } else if !supervise::expire_hold(&mut operation, at) {
         return Ok(Change::none());
     }
+    Ok(store(state, at, operation))
+}
+
+/// Stops waiting for the fenced or lost target of a move, so that the tenant is not locked until that group returns.
+fn leave_target(
+    state: &mut State,
+    at: Stamp,
+    mut operation: Operation,
+    target: &Name,
+) -> Result<Change, Refusal> {
+    let index = operation.cursor;
+    let why = format!("group {target} is fenced or down");
+    if operation.status == Status::Undoing {
+        let warning = leftovers::record(state, at, &operation, target);
+        operation.steps[index].proof.push(format!("{WARNING}{warning}"));
+    } else {
+        // This is the removal of a leftover. The schedule starts another one when the group returns.
+        operation.reason = PREEMPTED.to_owned();
+        operation.detail.clone_from(&why);
+        operation.status = Status::Undoing;
+    }
+    let step = &mut operation.steps[index];
+    (step.state, step.ended, step.error) = (StepState::Failed, Some(at), why);
+    operation.wait = None;
+    walk_back(state, at, &mut operation, index)?;
     Ok(store(state, at, operation))
 }
 
@@ -510,6 +539,9 @@ fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usiz
         return Ok(());
     }
     for index in (0..from).rev() {
+        if leftovers::covers(state, operation, &operation.steps[index]) {
+            continue;
+        }
         let step = &mut operation.steps[index];
         let is_skipped = operation.task.as_ref().is_some_and(|task| task.workflow().skips_undo(step.goal));
         if step.goal.leaves_something() && !is_skipped {

@@ -119,11 +119,13 @@ pub enum Goal {
     SealDatabase,
     /// An adopted database has its former owners and grants, and nothing of Reeve's.
     ReturnDatabase,
+    /// The target of an undone move has none of the tenant's roles, HBA rules or copied data.
+    RemoveCopy,
 }
 
 impl Goal {
     /// Every goal.
-    pub const ALL: [Goal; 50] = [
+    pub const ALL: [Goal; 51] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -174,6 +176,7 @@ impl Goal {
         Goal::TakeOverDatabase,
         Goal::SealDatabase,
         Goal::ReturnDatabase,
+        Goal::RemoveCopy,
     ];
 
     /// The goal's name in the protocol and in the CLI's output.
@@ -226,6 +229,7 @@ impl Goal {
             Goal::ReceiveChanges => "receive_changes",
             Goal::Maintain => "maintain",
             Goal::ListArchive => "list_archive",
+            Goal::RemoveCopy => "remove_copy",
             Goal::TakeOverDatabase => "take_over_database",
             Goal::SealDatabase => "seal_database",
             Goal::ReturnDatabase => "return_database",
@@ -295,7 +299,7 @@ impl Goal {
             Goal::CheckDrift => 1_200_000,
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
-            Goal::CompareBackup | Goal::EraseTenant | Goal::Maintain => 600_000,
+            Goal::CompareBackup | Goal::EraseTenant | Goal::Maintain | Goal::RemoveCopy => 600_000,
             Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => 600_000,
             Goal::PlanMove | Goal::PublishChanges | Goal::UnpublishChanges => 600_000,
             Goal::FollowChanges | Goal::FinishCopy | Goal::ReceiveChanges => 600_000,

@@ -39,6 +39,7 @@ pub enum Task {
     Maintain(crate::tenant::maintenance::task::Maintain),
     TimeDrill(backup::wal_archive::drill::TimeDrill),
     ListArchive(relocation::list_archive::ListArchive),
+    RemoveLeftover(relocation::leftovers::Removal),
 }
 
 /// The result of a step.
@@ -97,6 +98,7 @@ macro_rules! with_workflow {
             Task::Maintain($workflow) => $call,
             Task::TimeDrill($workflow) => $call,
             Task::ListArchive($workflow) => $call,
+            Task::RemoveLeftover($workflow) => $call,
         }
     };
 }

@@ -197,7 +197,7 @@ pub(super) fn waits_for_operator(state: &State, operation: &Operation, now: Stam
 }
 
 /// Whether a group has a running primary, and the primary's agent is not marked as silent.
-pub(super) fn is_up(state: &State, name: &Name) -> bool {
+pub(crate) fn is_up(state: &State, name: &Name) -> bool {
     let primary = state.groups.get(name).and_then(|group| group.primary_member());
     state.is_steady(name)
         && primary

@@ -387,6 +387,7 @@ impl Workflow for Erase {
             }
             backup::edit(state, id, |catalog| {
                 catalog.kept.retain(|kept| kept.group != *group);
+                catalog.leftovers.retain(|leftover| leftover.group != *group);
                 catalog.backups.retain(|backup| !stores.contains(&backup.at.store));
                 catalog.incomplete.retain(|backup| !stores.contains(&backup.store));
             });

@@ -164,9 +164,10 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
         && known.is_some_and(|tenant| {
             let group = state.groups.get(&tenant.placement.group);
             group.is_some_and(|group| group.members.iter().any(|member| &member.name == agent))
-                || state
-                    .group_of_agent(agent)
-                    .is_some_and(|here| move_tenant::involves(state, &tenant.id, &here.name))
+                || state.group_of_agent(agent).is_some_and(|here| {
+                    move_tenant::involves(state, &tenant.id, &here.name)
+                        || crate::relocation::leftovers::is_on(state, &tenant.id, &here.name)
+                })
         })
 }
 

@@ -2,6 +2,7 @@
 
 pub mod consequences;
 pub mod evacuation;
+mod leftovers;
 pub mod move_tenant;
 pub mod online;
 mod second_loss;

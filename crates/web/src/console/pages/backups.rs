@@ -75,6 +75,13 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
     if summary.overdue {
         parts.push(markup::notice(Tone::Warning, text(visit.t("Its backup is overdue."))));
     }
+    for left in &summary.move_leftovers {
+        let notice = visit.fill(
+            "An undone move left a copy on group {}. It is removed when that group is up and not fenced.",
+            &[&left.group],
+        );
+        parts.push(markup::notice(Tone::Warning, text(notice)));
+    }
     for error in [&summary.backup_error, &summary.restore_error].into_iter().filter(|error| !error.is_empty())
     {
         parts.push(markup::notice(Tone::Bad, message(error)));

@@ -16,13 +16,15 @@ use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::{Executor, Goal, Operation, Status, Step, StepAssignee, Task};
 use crate::machine::state::{Change, ENDED_MAX, State};
+use crate::relocation::leftovers;
 use crate::values::Name;
 
 /// How long a group is assumed to keep rows after their database was dropped. The rows are still in its local WAL, and
 /// in any base backup that was running.
 const LINGER_MS: u64 = DAY_MS;
 /// A step with one of these goals brings rows to its group, or removes rows from there.
-const GOALS: [Goal; 4] = [Goal::LoadDatabase, Goal::RestoreServer, Goal::CloseDoors, Goal::DropSideDatabase];
+const GOALS: [Goal; 5] =
+    [Goal::RemoveCopy, Goal::LoadDatabase, Goal::RestoreServer, Goal::CloseDoors, Goal::DropSideDatabase];
 
 /// The groups that have held each tenant's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +88,10 @@ pub fn of(state: &State, tenant: &TenantId, now: Stamp) -> Vec<Visit> {
         true => state.location_history.visits.get(tenant).cloned().unwrap_or_default(),
         false => from_catalog(state, tenant),
     };
+    // An undone move leaves its copy on a target that was fenced or down.
+    for visit in visits.iter_mut().filter(|visit| leftovers::is_on(state, tenant, &visit.group)) {
+        visit.last = now;
+    }
     let at_work = state.holder(tenant).filter(|_| is_kept(state));
     let at_work = at_work.into_iter().flat_map(|operation| groups_of(state, operation));
     for group in holders(state, tenant).into_iter().chain(at_work) {

@@ -12,6 +12,7 @@ use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Kind, Operation, StepResult, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::relocation::leftovers;
 use crate::tenant::location_history;
 use crate::values::{Name, Slug};
 
@@ -382,7 +383,7 @@ impl Workflow for Erase {
             erasure.stores.entry(store.clone()).or_default().get_or_insert(at);
         }
         for id in &self.ids {
-            if location_history::holders(state, id).contains(group) {
+            if location_history::holders(state, id).contains(group) || leftovers::is_on(state, id, group) {
                 location_history::record(state, id, group);
             }
             backup::edit(state, id, |catalog| {

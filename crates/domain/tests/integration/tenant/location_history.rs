@@ -5,7 +5,7 @@ use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{Command as Backup, store};
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4, RaiseVersion};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
-use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, Timeout};
 use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
@@ -100,6 +100,25 @@ fn a_cancelled_move_keeps_its_region_in_use_until_the_wal_has_expired() {
     archive_from(&mut world, cancelled + DAY + HOUR);
     allow(&mut world, &["vn"]).unwrap();
     expect(&world, "residency", Passed, "recycled WAL files on the former group eu-1");
+}
+
+#[test]
+fn a_copy_that_is_left_on_a_fenced_target_keeps_its_region_in_use() {
+    let mut world = two_regions();
+    let moving = move_until(&mut world, Goal::LoadDatabase);
+    world.cancel(&moving).outcome.unwrap();
+    world.say(Command::FenceGroup { group: name("eu-1") }).outcome.unwrap();
+    while let Some(report) = world.step_report(&moving, Outcome::Done) {
+        if report.agent == name("eu-1") {
+            let Report { operation, step, attempt, direction, .. } = report;
+            let timeout = Timeout { operation, step, attempt, direction };
+            world.say_as(Actor::Pilot, Command::TimeoutStep(timeout)).outcome.unwrap();
+        } else {
+            world.say_report(report).outcome.unwrap();
+        }
+    }
+    world.now += 3 * DAY;
+    assert_refused(allow(&mut world, &["vn"]), "on eu-1 (eu)");
 }
 
 #[test]

@@ -26,7 +26,8 @@ export const isUnderExec = slug !== undefined;
 export function currentExec(): Exec | undefined {
   if (slug === undefined || exec) return exec;
   const url = variable("DATABASE_URL") ?? "";
-  const id = URL.canParse(url) ? new URL(url).pathname.slice(1) : "";
+  // The login is named after the tenant's id. An adopted database is not.
+  const id = URL.canParse(url) ? new URL(url).username.replace(/_[a-z]+$/, "") : "";
   if (!isTenantId(id)) {
     throw new ConfigError(
       "REEVE_EXEC_TENANT is set, but DATABASE_URL is not the URL that `reeve rollout exec` provides; " +

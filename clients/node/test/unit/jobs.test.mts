@@ -249,7 +249,7 @@ test("a job that is added in the template causes a warning", async () => {
   const script = `
     const queue = require("./dist/bullmq.js").tenantQueue(new (require("bullmq").Queue)("template", ${JSON.stringify({ connection })}));
     queue.add("reindex", {}).then(() => queue.close());`;
-  const env = { REEVE_EXEC_TENANT: "", DATABASE_URL: "postgresql://u:p@127.0.0.1:1/t_0123456789ab" };
+  const env = { REEVE_EXEC_TENANT: "", DATABASE_URL: "postgresql://t_0123456789ab_mig:p@127.0.0.1:1/t_0123456789ab" };
   const { stderr } = await run(process.execPath, ["-e", script], { env, cwd: PACKAGE });
   assert.match(stderr, /a job that is added in the template fails/);
 });

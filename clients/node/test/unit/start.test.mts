@@ -324,7 +324,7 @@ test("a PrismaService that cannot work is refused with its remedy", async () => 
 });
 
 test("under `reeve rollout exec`, what the environment lacks is named", async () => {
-  const print = (expression: string, DATABASE_URL = "postgresql://u:p@127.0.0.1:1/t_0123456789ab") => {
+  const print = (expression: string, DATABASE_URL = "postgresql://t_0123456789ab_mig:p@127.0.0.1:1/Clinic%20A") => {
     const env = { REEVE_EXEC_TENANT: "hue", DATABASE_URL };
     return run(process.execPath, ["-p", `require(${JSON.stringify(PACKAGE)}).${expression}`], { env });
   };

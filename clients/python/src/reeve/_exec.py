@@ -24,27 +24,32 @@ def exec_tenant() -> Tenant | None:
     slug = os.environ.get("REEVE_EXEC_TENANT")
     if not slug:
         return None if slug is None else TEMPLATE
-    return _ExecTenant(database_name(), slug)
+    return _ExecTenant(_target()[0], slug)
 
 
 def connection_string() -> str:
-    database_name()
+    _target()
     # The tunnel to a distant region may take longer than the pool allows a direct connection.
     return make_conninfo(os.environ["DATABASE_URL"], connect_timeout=60)
 
 
 def database_name() -> str:
-    """`rollout exec` starts its command only for a database that is named after the tenant's id."""
+    return _target()[1]
+
+
+def _target() -> tuple[str, str]:
+    """The tenant's id and its database. The login is named after the id, but an adopted database is not."""
     try:
-        name = str(conninfo_to_dict(os.environ.get("DATABASE_URL", "")).get("dbname"))
+        parts = conninfo_to_dict(os.environ.get("DATABASE_URL", ""))
     except ProgrammingError:
-        name = ""
-    if not is_id(name):
+        parts = {}
+    tenant_id = str(parts.get("user")).rpartition("_")[0]
+    if not is_id(tenant_id):
         raise ConfigError(
             "REEVE_EXEC_TENANT is set, but DATABASE_URL is not the URL that `reeve rollout exec` provides; "
             "pass both variables on unchanged, and do not let a .env file replace them"
         )
-    return name
+    return tenant_id, str(parts.get("dbname"))
 
 
 class _ExecTenant(Tenant):

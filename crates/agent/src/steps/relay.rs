@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use reeve_database::Server;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::server::settings::SessionSettings;
@@ -43,9 +44,9 @@ impl Relay {
         let server = hosting.server().clone();
         let major = hosting.own().map_or(server.connector().major, |host| host.installation().data_version());
         Relay {
-            server,
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
-            database: tenant.to_string(),
+            database: server.database(tenant),
+            server,
             // Override the timeouts that a group's settings may impose on tenants.
             options: SessionSettings::migration(major)
                 .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
@@ -117,6 +118,8 @@ impl Relay {
             match name {
                 "user" if value == self.role => {}
                 "database" if value == self.database => {}
+                // Some tools do not decode the database's name in a URL.
+                "database" if percent_decode_str(value).decode_utf8_lossy() == self.database => {}
                 "user" | "database" | "replication" | "" => return None,
                 "options" => options = format!("{options} {value}"),
                 _ => sent.extend([name, value]),
@@ -204,6 +207,16 @@ mod tests {
         let expected = b"user\0t_mig\0database\0t\0application_name\0\0options\0-c a=1 -c b=2\0\0";
         assert_eq!(sent, Some(packet(V3, expected)));
         assert_eq!(relay.sessions(), 1);
+    }
+
+    #[test]
+    fn the_databases_name_is_accepted_also_as_a_url_has_it() {
+        let relay = Relay { database: "A 1%41".into(), ..relay() };
+        let expected = packet(V3, b"user\0t_mig\0database\0A 1%41\0options\0-c a=1\0\0");
+        for name in ["A 1%41", "A%201%2541"] {
+            let body = format!("user\0t_mig\0database\0{name}\0\0");
+            assert_eq!(relay.startup(V3, body.as_bytes()).as_ref(), Some(&expected), "{name}");
+        }
     }
 
     #[test]

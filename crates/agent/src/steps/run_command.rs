@@ -138,8 +138,8 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
     let relay = Arc::new(Relay::for_migration(hosting, tenant, lock_timeout));
     let password = migrator::enable_for_tool(hosting.server(), tenant).await?;
     polling::migration::prepare(hosting.server(), tenant, None).await?;
-    let login =
-        Zeroizing::new(format!("{}\n{tenant}\n{}", Ident::role(tenant, RoleSuffix::Mig).as_str(), *password));
+    let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), hosting.server().database(tenant));
+    let login = Zeroizing::new(format!("{}\n{database}\n{}", role.as_str(), *password));
     tunnel.send(login.as_bytes()).await;
     context.progress.note("running the command");
 
@@ -181,7 +181,7 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
         let extension = Extension { name: name.clone(), schema: None, version: None, cascade: true };
         extensions::create_if_privileged(
             context.hosting.server(),
-            tenant.as_str(),
+            &context.hosting.server().database(tenant),
             tenant,
             allowed,
             &extension,

@@ -34,7 +34,7 @@ fn head(ca: &Path) -> String {
 /// Whether every line of the text has a form that `head` or `entry` writes.
 fn is_ours(text: &str) -> bool {
     let is_line = |line: &str| {
-        let is_entry = line.contains(" = host='") && line.contains(" dbname='t_") && line.ends_with('\'');
+        let is_entry = line.contains(" = host='") && line.contains("' user='t_") && line.ends_with('\'');
         let is_hint = line.starts_with(";; server_tls_") || line.starts_with(";; auth_");
         is_entry || is_hint || matches!(line, "" | "[databases]")
     };

@@ -25,7 +25,7 @@ fn head(_: &Path) -> String {
 /// writes.
 fn is_ours(text: &str) -> bool {
     let starts =
-        ["[", "host=", "port=", "dbname=t_", "user=t_", "password=", "sslmode=verify-", "sslrootcert="];
+        ["[", "host=", "port=", "dbname=", "user=t_", "password=", "sslmode=verify-", "sslrootcert="];
     let Some(services) = text.strip_prefix(&head(Path::new(""))) else {
         return false;
     };
@@ -125,6 +125,25 @@ SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) WHERE pg_cat
                 assert!(!(shape.is_ours)(&format!("{text}{added}")), "{text}{added}");
                 assert!(!(shape.is_ours)(&format!("{added}{text}")), "{added}{text}");
             }
+        }
+    }
+
+    #[test]
+    fn a_file_with_an_adopted_database_is_recognised() {
+        let resolution = v1::Resolution {
+            slug: "a".into(),
+            database: "Clinic's A=1".into(),
+            role: "t_01_a".into(),
+            ..Default::default()
+        };
+        let write = v1::Endpoint { host: "h".into(), port: 5432, ..Default::default() };
+        let (open, ca) =
+            (ServingTenant { resolution: &resolution, write: &write, password: "s" }, Path::new("/ca"));
+        for (shape, expected) in
+            [(SHAPE, "\ndbname=Clinic's A=1\n"), (pgbouncer_ini::SHAPE, " dbname='Clinic''s A=1' ")]
+        {
+            let text = (shape.head)(ca) + &(shape.entry)(&open, ca).unwrap();
+            assert!(text.contains(expected) && (shape.is_ours)(&text), "{text}");
         }
     }
 

@@ -38,7 +38,7 @@ const OVERRIDING: [&str; 7] = [
 /// The database login, which the agent sends as the tunnel's first message.
 pub(super) struct Login<'a> {
     user: &'a str,
-    pub(super) database: &'a str,
+    database: &'a str,
     password: &'a str,
 }
 
@@ -46,6 +46,10 @@ impl Login<'_> {
     pub(super) fn parse(message: &[u8]) -> Option<Login<'_>> {
         let mut lines = str::from_utf8(message).ok()?.lines();
         Some(Login { user: lines.next()?, database: lines.next()?, password: lines.next()? })
+    }
+
+    pub(super) fn is_of(&self, tenant_id: &str) -> bool {
+        self.user.strip_suffix("_mig") == Some(tenant_id)
     }
 
     fn url(&self, port: u16) -> String {
@@ -166,6 +170,13 @@ impl Drop for ProcessGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_belongs_to_the_tenant_of_its_role_whatever_the_databases_name() {
+        let login = Login::parse(b"t_1_mig\nClinic A/1\ns").unwrap();
+        assert!(login.is_of("t_1") && !login.is_of("t_2"));
+        assert_eq!(login.url(1), "postgresql://t_1_mig:s@127.0.0.1:1/Clinic%20A%2F1?sslmode=disable");
+    }
 
     #[test]
     fn the_password_is_percent_encoded_in_the_url() {

@@ -132,7 +132,7 @@ impl<'a> Runner<'a> {
         let message = Zeroizing::new(message);
         // Check that the login is for this tenant. If the agent uses one fixed port for all migrations, this
         // connection may have reached another tenant's migration.
-        let Some(login) = Login::parse(&message).filter(|login| login.database == tenant) else {
+        let Some(login) = Login::parse(&message).filter(|login| login.is_of(tenant)) else {
             return Ok(None);
         };
         let ran = command::run(self.session, &self.command, &login, slug, &mut tunnel).await;

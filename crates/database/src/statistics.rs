@@ -8,9 +8,9 @@ use reeve_domain::monitoring::sequences::{Check, Key};
 use sqlx::Row;
 
 use crate::error::Error;
-use crate::identifiers::Ident;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
+use crate::usage::whose;
 
 /// Selects, for each tenant's database: sessions, slow statements, the oldest transaction, blocks found in the cache
 /// and read from disk, deadlocks, and the transaction ID age. The agent's own sessions do not count.
@@ -21,9 +21,9 @@ use crate::server::capabilities::Capability;
 /// roles, role memberships, role settings and the loaded configuration. Catalog changes show in `xmin`, which is new
 /// after each `ALTER` or `GRANT`. The fingerprint also changes when a connection limit is reached.
 const ALL: &str = "
-    SELECT d.datname::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
+    SELECT d.known_as::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
         coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint,
-        concat_ws(' ', d.xmin, r.versions, coalesce(a.sessions, 0) >= least(nullif(d.datconnlimit, -1), r.most),
+        concat_ws(' ', stored.xmin, r.versions, coalesce(a.sessions, 0) >= least(nullif(d.datconnlimit, -1), r.most),
             extract(epoch FROM pg_conf_load_time()), extract(epoch FROM pg_postmaster_start_time()),
             (SELECT sum(xmin::text::bigint) FROM pg_auth_members),
             (SELECT sum(xmin::text::bigint) FROM pg_db_role_setting),
@@ -31,22 +31,23 @@ const ALL: &str = "
                 FROM pg_stat_activity WHERE backend_type = 'client backend')),
         coalesce(s.tup_inserted + s.tup_updated + s.xact_rollback, 0) AS writes,
         coalesce(s.tup_inserted + s.tup_updated + s.tup_deleted, 0) AS rows_written
-    FROM pg_database d
+    FROM {databases} d
+    JOIN pg_database stored ON stored.oid = d.oid
     LEFT JOIN pg_stat_database s ON s.datid = d.oid
     LEFT JOIN (
         SELECT datid, count(*) AS sessions,
             count(*) FILTER (WHERE state = 'active' AND clock_timestamp() - query_start > interval '5 s') AS slow,
             max(extract(epoch FROM clock_timestamp() - xact_start))::bigint AS oldest
         FROM pg_stat_activity
-        WHERE backend_type = 'client backend' AND left(usename, 14) = datname
+        WHERE backend_type = 'client backend' AND {is_tenants}
         GROUP BY datid
     ) a ON a.datid = d.oid
     LEFT JOIN (
-        SELECT left(rolname, 14) AS datname, min(nullif(rolconnlimit, -1)) FILTER (WHERE rolcanlogin) AS most,
+        SELECT left(rolname, 14) AS tenant, min(nullif(rolconnlimit, -1)) FILTER (WHERE rolcanlogin) AS most,
             string_agg(concat({role_version}, rolvaliduntil < now()), ',' ORDER BY oid) AS versions
         FROM {roles} GROUP BY 1
-    ) r ON r.datname = d.datname
-    WHERE d.datname ~ '^t_[0-9a-f]{12}$' AND d.oid IN {our_databases}";
+    ) r ON r.tenant = d.known_as
+    WHERE d.known_as ~ '^t_[0-9a-f]{12}$' AND d.oid IN {our_databases}";
 
 /// The load of one database.
 pub struct Load {
@@ -90,7 +91,7 @@ pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",
     };
-    let query = sqlx::query(server.fill(&ALL.replace("{role_version}", role_version)));
+    let query = sqlx::query(whose::fill(server, &ALL.replace("{role_version}", role_version)));
     let rows = tokio::time::timeout(Duration::from_secs(5), query.fetch_all(server)).await;
     let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
     let mut loads = Vec::with_capacity(rows.len());
@@ -133,7 +134,7 @@ pub async fn size_of(
     with_sequences: bool,
     violated: Vec<String>,
 ) -> Result<DatabaseSize, Error> {
-    let mut session = server.control(Ident::of(tenant).as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'").execute(&mut session).await?;
     let row = sqlx::query(
         "SELECT pg_database_size(current_database()), coalesce(sum(n_live_tup), 0)::bigint, \

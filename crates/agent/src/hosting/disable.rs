@@ -33,7 +33,7 @@ pub(crate) async fn unsafe_readers(hosting: &Hosting, tenant: &TenantId) -> Resu
     if readers.is_empty() {
         return Ok(());
     }
-    let mut session = hosting.server().control(tenant.as_str()).await?;
+    let mut session = hosting.server().control(&hosting.server().database(tenant)).await?;
     let privilege = write_privilege(&mut session, &Ident::reader(tenant)).await?;
     if privilege.is_some() {
         for role in &readers {

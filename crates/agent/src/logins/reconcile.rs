@@ -220,14 +220,15 @@ async fn prepare_reader(
     is_busy: bool,
 ) -> Result<Readiness, Error> {
     let server = executor.hosting.server();
-    let mut session = server.control(tenant.as_str()).await?;
+    let database = server.database(tenant);
+    let mut session = server.control(&database).await?;
     let Some(statements) = reader::setup(server, &mut session, tenant, is_busy).await? else {
         return Ok(Readiness::Waiting);
     };
     if !statements.is_empty() {
         // Take the tenant's lock, so that no migration runs meanwhile. A migration would fail if it changed the same
         // catalog row as one of these grants.
-        let granting = server.in_one_transaction(tenant.as_str(), &statements);
+        let granting = server.in_one_transaction(&database, &statements);
         executor.with_tenant_lock_read_only(tenant, granting).await?;
     }
     reader::readiness(&mut session, tenant).await

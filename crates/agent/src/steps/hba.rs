@@ -182,13 +182,15 @@ fn logins(tenant: &TenantId) -> [Ident; 3] {
 async fn end_sessions(hosting: &Hosting, tenant: &TenantId) -> Result<u64, Error> {
     let query = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND {MAY_END} \
-         AND (datname = $1 OR (usename = $1 OR usename LIKE $2) AND usesysid IN {{our_roles}})"
+         AND (datname = $3 AND datid IN {{our_databases}} \
+         OR (usename = $1 OR usename LIKE $2) AND usesysid IN {{our_roles}})"
     );
     let mut progress = TerminationProgress::default();
     let ended = loop {
         let found = sqlx::query(hosting.server().fill(&query))
             .bind(tenant.to_string())
             .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
+            .bind(hosting.server().database(tenant))
             .fetch_all(hosting.server())
             .await?;
         if let Some(ended) = progress.record("of the tenant", found.len() as u64).await? {

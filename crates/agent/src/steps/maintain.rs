@@ -59,7 +59,7 @@ fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {
 }
 
 async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
-    let mut session = maintenance.server.control(maintenance.tenant.as_str()).await?;
+    let mut session = maintenance.server.control(&maintenance.server.database(maintenance.tenant)).await?;
     let oids = maintenance::invalid_indexes(&mut session).await?;
     let _ = session.close().await;
     if oids.len() > INVALID_INDEXES_MAX {

@@ -100,7 +100,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
         sqlx::query_as("SELECT session_user::text, current_database()::text").fetch_one(&mut tried).await?;
     // The result has already been read, so an error in closing does not matter.
     let _ = tried.close().await;
-    if who != role.as_str() || database != tenant.id.as_str() {
+    if who != role.as_str() || database != hosting.server().database(&tenant.id) {
         return Err(Error::permanent("LOGIN", "the login reached the wrong role or database"));
     }
     Ok(Proof::of(format!("login {who}: password set, verified over TLS")))

@@ -137,7 +137,7 @@ impl SlowLog {
 }
 
 pub(super) async fn read_names(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     let names = redact::catalog_names(&mut session).await?;
     server.names().add(names);
     Ok(sqlx::Connection::close(session).await?)

@@ -26,7 +26,7 @@ const DATABASE_AGE: &str = "SELECT extract(epoch FROM now() - modification)::big
 
 /// Returns the facts about the tenant's database.
 pub async fn read(server: &Server, tenant: &TenantId) -> Result<Catalog, Error> {
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     sqlx::raw_sql(LIMITS).execute(&mut session).await?;
     let (has_autovacuum, has_counts, mut observed_s): (bool, bool, i64) =
         sqlx::query_as(SERVER).fetch_one(&mut session).await?;

@@ -72,11 +72,12 @@ async fn check_readable(server: &Server, session: &mut PgConnection) -> Result<(
     if !server.is_shared() {
         return Ok(());
     }
-    let query = "SELECT c.oid::regclass::text, c.relowner::regrole::text, left(current_database(), 14) FROM pg_class c \
+    let query = "SELECT c.oid::regclass::text, c.relowner::regrole::text, {this_tenant} FROM pg_class c \
         WHERE c.relkind = 'r' AND c.oid >= 16384 AND c.relpersistence <> 't' \
         AND NOT (has_schema_privilege(c.relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) \
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e')) LIMIT 1";
-    let found: Option<(String, String, String)> = sqlx::query_as(query).fetch_optional(session).await?;
+    let found: Option<(String, String, String)> =
+        sqlx::query_as(server.fill(query)).fetch_optional(session).await?;
     let Some((table, owner, tenant)) = found else {
         return Ok(());
     };
@@ -91,7 +92,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
     let mut command = program::command(server, "pg_dump");
     let (role, password) = (server.dump_role(database), server.dump_password(database));
     server.connector().add_login(&mut command, &role, password);
-    command.args(["--dbname", database, "--no-password"]);
+    command.args(["--dbname", &conninfo_of(database), "--no-password"]);
     command
         .args([
             "--format=custom",
@@ -105,6 +106,11 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
     command.env("PGOPTIONS", SessionSettings::unprivileged(server.connector().major).text());
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
     Ok((program, stdout))
+}
+
+/// A connection string that names the database. libpq would misread a bare name that has `=` or begins like a URL.
+fn conninfo_of(database: &str) -> String {
+    format!("dbname='{}'", database.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// The output of `pg_dump`, after [`without_agent_triggers`].
@@ -270,5 +276,16 @@ impl Snapshot {
         versions.truncate(unbroken);
         let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));
         Ok((versions.last().map_or(0, |(number, _)| *number), hex::encode(sum.finalize())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_name_cannot_add_a_connection_parameter() {
+        assert_eq!(conninfo_of("host=a"), "dbname='host=a'");
+        assert_eq!(conninfo_of(r"it's \' host=a"), r"dbname='it\'s \\\' host=a'");
     }
 }

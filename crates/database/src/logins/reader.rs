@@ -22,9 +22,9 @@ const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtna
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
-/// Whether the role `$1` exists, and has the `CONNECT` privilege exactly when the tenant's group role has it.
+/// Whether the role `$1` exists, and has the `CONNECT` privilege exactly when the group role `$2` has it.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
-    = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
+    = has_database_privilege($2::name, current_database(), 'CONNECT'), false)";
 /// The warning for a server on which the admin account cannot fully restrict read-only logins. On such a server, the
 /// account can neither create event triggers nor revoke privileges on built-in functions.
 const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
@@ -54,8 +54,8 @@ pub async fn setup(
     is_busy: bool,
 ) -> Result<Option<Vec<Statement>>, Error> {
     let reader = Ident::reader(tenant);
-    let has_role: bool =
-        sqlx::query_scalar(FOLLOWS_ADMISSION).bind(reader.as_str()).fetch_one(&mut *session).await?;
+    let follows = sqlx::query_scalar(FOLLOWS_ADMISSION).bind(reader.as_str()).bind(tenant.as_str());
+    let has_role: bool = follows.fetch_one(&mut *session).await?;
     let has_guard: bool = sqlx::query_scalar(HAS_GUARD).fetch_one(&mut *session).await?;
     let needs_guard = !has_guard && server.capabilities().has(Capability::EventTriggers);
     let is_set_up = has_role && !needs_guard;

@@ -5,7 +5,7 @@ use reeve_domain::access::database_login::Access;
 
 use super::Wanted;
 use crate::error::Error;
-use crate::identifiers::{Ident, tenant_of};
+use crate::identifiers::Ident;
 use crate::provision::{grants, tenant_roles};
 use crate::roles::{create_if_missing, disown, expiring, joined, log_every_statement};
 use crate::server::Server;
@@ -118,11 +118,11 @@ pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
     }
     let names = [role.name.as_str().to_owned()];
     let inherit = disown(server, &names, &Ident::of(&role.tenant).quoted());
-    server.in_one_transaction(role.tenant.as_str(), &inherit).await?;
+    server.in_one_transaction(&server.database(&role.tenant), &inherit).await?;
     if server.is_shared() {
         // The role may own objects in any database that is open to PUBLIC.
         for database in grants::databases(server, &names).await? {
-            if tenant_of(&database).as_ref() == Some(&role.tenant) {
+            if server.tenant_of_database(&database).as_ref() == Some(&role.tenant) {
                 server.in_one_transaction(&database, &inherit).await?;
             } else {
                 tenant_roles::own_nothing_elsewhere(server, &role.tenant).await?;

@@ -10,12 +10,12 @@ use super::{Maintenance, Summary, explained};
 use crate::error::Error;
 use crate::identifiers::ours;
 
-/// Returns each table's name, and whether the admin account may vacuum it.
+/// Returns each table's name, and whether the admin account may vacuum it. `$1`: the tenant's id.
 const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname), \
         pg_has_role(c.relowner, 'USAGE') OR NOT c.relisshared AND pg_has_role(d.datdba, 'USAGE') \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_database d ON d.datname = current_database() \
     WHERE c.relkind IN ('r', 'm') AND c.relpersistence <> 't' \
-        AND NOT starts_with(pg_get_userbyid(c.relowner), current_database())";
+        AND NOT starts_with(pg_get_userbyid(c.relowner), $1)";
 const AGE: &str = "SELECT age(datfrozenxid) FROM pg_database WHERE datname = current_database()";
 /// PostgreSQL's default `vacuum_freeze_min_age`. If a database's age is still above this after a freeze, something is
 /// holding back its oldest transaction ID.
@@ -29,11 +29,12 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 /// frozen.
 pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Result<(), Error> {
     let Maintenance { server, tenant, job, progress } = maintenance;
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     let settings =
         format!("SET vacuum_cost_delay = {}; SET lock_timeout = '{LOCK_TIMEOUT}'", job.cost_delay_ms);
     sqlx::raw_sql(ours(settings)).execute(&mut session).await?;
-    let tables: Vec<(String, bool)> = sqlx::query_as(TABLES).fetch_all(&mut session).await?;
+    let tables: Vec<(String, bool)> =
+        sqlx::query_as(TABLES).bind(tenant.as_str()).fetch_all(&mut session).await?;
     let (allowed, refused): (Vec<_>, Vec<_>) = tables.into_iter().partition(|(_, is_allowed)| *is_allowed);
     progress.begin("system catalogs", allowed.len() as u64, "tables");
     for (name, _) in &allowed {

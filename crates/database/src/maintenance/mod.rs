@@ -59,7 +59,7 @@ impl Maintenance<'_> {
             Kind::Reindex => self.clean_up(&mut statements).await?,
             _ => Vec::new(),
         };
-        let mut relations = relations::list(statements.session, self.job).await?;
+        let mut relations = relations::list(statements.session, self.tenant, self.job).await?;
         relations.retain(|one| left.iter().all(|copy| copy.name != one.name));
         let mut summary = Summary {
             lines: Vec::new(),
@@ -142,7 +142,7 @@ impl Maintenance<'_> {
         // A freeze needs no warning about tables that the tenant does not own, because `catalogs::freeze` vacuums
         // those tables as the admin account.
         let of_others = match self.job.tables.is_empty() && !self.job.freeze {
-            true => relations::of_other_owners(session).await?,
+            true => relations::of_other_owners(session, self.tenant).await?,
             false => Vec::new(),
         };
         let groups = [

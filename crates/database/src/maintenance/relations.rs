@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use reeve_domain::TenantId;
 use reeve_proto::v1::{self, maintenance::Kind};
 use sqlx::PgConnection;
 
@@ -14,12 +15,12 @@ const TABLE: &str = "SELECT c.oid::bigint FROM pg_catalog.pg_class c \
     JOIN (VALUES (1, $1), (2, pg_catalog.replace($1, '\"', '')), (3, pg_catalog.lower($1))) AS typed (rank, name) \
         ON typed.name = n.nspname || '.' || c.relname OR typed.name = c.relname AND pg_catalog.pg_table_is_visible(c.oid) \
     WHERE c.relkind IN ('r', 'm', 'p') AND c.relpersistence <> 't' ORDER BY rank LIMIT 1";
-/// Lists the tables whose owner is not one of the tenant's roles. It omits the tables of PostgreSQL, of extensions and
+/// Lists the tables whose owner is not a role of the tenant `$1`. It omits the tables of PostgreSQL, of extensions and
 /// of Reeve.
 const OF_OTHERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) FROM pg_catalog.pg_class c \
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'm', 'p') AND n.nspname !~ '^(pg_|(information_schema|_reeve|_reeve_agent)$)' \
-        AND NOT pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), pg_catalog.current_database()) \
+        AND NOT pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), $1) \
         AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \
             WHERE (d.classid, d.objid) = (c.tableoid, c.oid) AND d.deptype = 'e') ORDER BY 1";
 /// Whether a relation was dropped. It looks for both the OID and the name, because a renamed table keeps only its OID,
@@ -51,7 +52,11 @@ pub(super) struct Relation {
 }
 
 /// Lists the relations that the job covers. Fails if the job names a table that does not exist.
-pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Result<Vec<Relation>, Error> {
+pub(super) async fn list(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    job: &v1::Maintain,
+) -> Result<Vec<Relation>, Error> {
     let mut named: Vec<i64> = Vec::new();
     for table in &job.tables {
         let found = sqlx::query_scalar(TABLE).bind(table.as_str());
@@ -63,7 +68,8 @@ pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Resu
         .bind(named)
         .bind(job.kind() == Kind::Vacuum)
         .bind(job.kind() == Kind::Analyze || job.analyze)
-        .bind(job.kind() == Kind::Reindex);
+        .bind(job.kind() == Kind::Reindex)
+        .bind(tenant.as_str());
     let rows: Vec<(String, i64, i64, String, bool, bool, bool)> = query.fetch_all(session).await?;
     let relations =
         rows.into_iter().map(|(name, oid, table, action, is_valid, is_exclusion, needs_only)| Relation {
@@ -83,8 +89,11 @@ pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Resu
 }
 
 /// The names of the tables that the tenant does not own. A job for the entire database skips them.
-pub(super) async fn of_other_owners(session: &mut PgConnection) -> Result<Vec<String>, Error> {
-    Ok(sqlx::query_scalar(OF_OTHERS).fetch_all(session).await?)
+pub(super) async fn of_other_owners(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+) -> Result<Vec<String>, Error> {
+    Ok(sqlx::query_scalar(OF_OTHERS).bind(tenant.as_str()).fetch_all(session).await?)
 }
 
 impl Relation {

@@ -1,12 +1,12 @@
 -- The statements to run, each as a relation and an action. $1: the OIDs of the named tables, or none for all that the
--- tenant's roles own. $2: whether to vacuum. $3: whether to analyze. $4: whether to reindex.
+-- tenant's roles own. $2: whether to vacuum. $3: whether to analyze. $4: whether to reindex. $5: the tenant's id.
 WITH RECURSIVE named (oid) AS (
     SELECT n::oid FROM pg_catalog.unnest($1::bigint[]) n
     UNION SELECT i.inhrelid FROM named JOIN pg_catalog.pg_inherits i ON i.inhparent = named.oid
 ), included AS (
     SELECT c.oid, c.relkind, c.relispartition, c.relhassubclass FROM pg_catalog.pg_class c
     WHERE c.relkind IN ('r', 'm', 'p') AND c.relpersistence <> 't' AND CASE pg_catalog.cardinality($1::bigint[])
-        WHEN 0 THEN pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), pg_catalog.current_database())
+        WHEN 0 THEN pg_catalog.starts_with(pg_catalog.pg_get_userbyid(c.relowner), $5)
         ELSE c.oid IN (SELECT oid FROM named) END
 ), tables AS (
     -- ANALYZE of a partitioned table covers its partitions at every level. Autovacuum never analyzes such a table.

@@ -72,7 +72,7 @@ impl<'a> LockRetry<'a> {
         }
         let (since, tries) = self.waiting.unwrap_or((tried_since, 0));
         self.waiting = Some((since, tries + 1));
-        let oldest = sqlx::query_scalar(OLDEST_TRANSACTION).bind(self.tenant.as_str());
+        let oldest = sqlx::query_scalar(OLDEST_TRANSACTION).bind(self.server.database(self.tenant));
         let oldest: Option<String> = oldest.fetch_optional(self.server).await?;
         let oldest = oldest.map_or(String::new(), |one| format!("; the oldest transaction is {one}"));
         let Some(left) = self.limits.retry_for.checked_sub(since.elapsed()) else {
@@ -84,7 +84,7 @@ impl<'a> LockRetry<'a> {
         self.retries += 1;
         tokio::time::sleep(self.backoff.note(Instant::now()).min(left)).await;
         if tries + 1 >= TRIES_BEFORE_CANCEL {
-            let cancel = sqlx::query(CANCEL_AUTOVACUUM).bind(self.tenant.as_str());
+            let cancel = sqlx::query(CANCEL_AUTOVACUUM).bind(self.server.database(self.tenant));
             match cancel.execute(self.server).await.map_err(Error::from) {
                 // An account that is not a superuser may be unable to cancel autovacuum, and has to wait.
                 Err(error) if error.code() != "42501" => return Err(error),

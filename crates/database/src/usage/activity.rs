@@ -6,9 +6,9 @@ use reeve_convert::time;
 use reeve_domain::TenantId;
 use reeve_domain::machine::frozen_text;
 use reeve_proto::v1::{ActivityQuestion, ApplicationSessions, DatabaseSession, MemberActivity};
-use sqlx::Row;
+use sqlx::{AssertSqlSafe, Row};
 
-use super::{tables, unsigned};
+use super::{tables, unsigned, whose};
 use crate::error::Error;
 use crate::redact;
 use crate::server::Server;
@@ -25,9 +25,9 @@ const SESSIONS: &str = "
         coalesce(state, ''), coalesce(wait_event_type || ':' || wait_event, ''),
         (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint,
         coalesce(extract(epoch FROM clock_timestamp() - state_change) * 1000, 0)::bigint, blockers,
-        CASE WHEN usename IS NULL OR left(usename, 14) = datname THEN coalesce(query, '') ELSE '' END, count(*) OVER (),
+        CASE WHEN usename IS NULL OR {is_tenants} THEN coalesce(query, '') ELSE '' END, count(*) OVER (),
         (extract(epoch FROM backend_start) * 1000000)::bigint, (extract(epoch FROM query_start) * 1000000)::bigint,
-        coalesce(usename ~ $2, false)
+        coalesce({may_cancel}, false)
     FROM s ORDER BY CASE WHEN blockers <> '{}' THEN 2 WHEN pid IN (SELECT unnest(blockers) FROM s) THEN 1 ELSE 3 END,
         xact_start NULLS LAST, pid LIMIT 200";
 
@@ -35,7 +35,7 @@ const SESSIONS: &str = "
 const APPLICATIONS: &str = "
     SELECT coalesce(application_name, ''), count(*), count(*) FILTER (WHERE state = 'active'),
         count(*) FILTER (WHERE starts_with(state, 'idle in transaction')), count(*) FILTER (WHERE wait_event_type = 'Lock'),
-        count(*) FILTER (WHERE usename ~ $2), (extract(epoch FROM clock_timestamp() - min(xact_start)) * 1000)::bigint
+        count(*) FILTER (WHERE {may_cancel}), (extract(epoch FROM clock_timestamp() - min(xact_start)) * 1000)::bigint
     FROM pg_stat_activity WHERE datname = $1 AND backend_type IN ('client backend', 'autovacuum worker')
     GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 200";
 
@@ -43,15 +43,24 @@ const APPLICATIONS: &str = "
 /// PostgreSQL may evaluate the conditions of a `WHERE` clause in any order.
 const END_APPLICATION: &str = "
     SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) FROM pg_stat_activity
-    WHERE datname = $1 AND usename ~ $2 AND backend_type = 'client backend' AND coalesce(application_name, '') = $3";
+    WHERE datname = $1 AND {may_cancel} AND backend_type = 'client backend' AND coalesce(application_name, '') = $3";
 
 /// Cancels a session's statement, or terminates the session. `$6` is the start time of the statement that the caller
 /// saw. If the session has since begun another statement, the query does nothing and returns NULL.
 const SIGNAL: &str = "
     SELECT CASE WHEN $6::bigint IS NOT NULL AND (extract(epoch FROM query_start) * 1000000)::bigint IS DISTINCT FROM $6 THEN NULL
         WHEN $4 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) ELSE false END
-    FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2 AND pid = $3
+    FROM pg_stat_activity WHERE datname = $1 AND {may_cancel} AND pid = $3
         AND ($5::bigint IS NULL OR (extract(epoch FROM backend_start) * 1000000)::bigint = $5)";
+
+/// Whether a session is of one of the roles that `$2` matches, or of an old login. PostgreSQL lets only a superuser
+/// signal a superuser's session.
+const MAY_CANCEL: &str = "(usename ~ $2 OR {is_old_login} AND backend_type = 'client backend' \
+    AND (current_setting('is_superuser')::bool OR usesysid NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)))";
+
+fn fill(server: &Server, sql: &str) -> AssertSqlSafe<String> {
+    whose::fill(server, &sql.replace("{may_cancel}", MAY_CANCEL))
+}
 
 /// A regular expression that matches the tenant's two service logins and its personal logins. The migration role is
 /// excluded, because a cancelled migration would just be retried by the operation that runs it.
@@ -61,14 +70,15 @@ fn cancellable_roles(tenant: &TenantId) -> String {
 
 /// Lists the tenant's sessions, with values redacted. On a primary, it also lists the tenant's largest tables.
 pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> Result<MemberActivity, Error> {
-    let sessions =
-        sqlx::query(SESSIONS).bind(tenant.as_str()).bind(cancellable_roles(tenant)).fetch_all(server).await?;
+    let database = server.database(tenant);
+    let query = sqlx::query(fill(server, SESSIONS)).bind(&database).bind(cancellable_roles(tenant));
+    let sessions = query.fetch_all(server).await?;
     let mut activity =
         MemberActivity { applications: applications(server, tenant).await?, ..Default::default() };
     // If the database's catalog is locked, use the names that are already cached.
     let known = server.names();
     let open = async {
-        let mut session = server.control(tenant.as_str()).await?;
+        let mut session = server.control(&database).await?;
         known.add(redact::catalog_names(&mut session).await?);
         Ok::<_, Error>(session)
     };
@@ -104,7 +114,8 @@ pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> R
 }
 
 async fn applications(server: &Server, tenant: &TenantId) -> Result<Vec<ApplicationSessions>, Error> {
-    let query = sqlx::query(APPLICATIONS).bind(tenant.as_str()).bind(cancellable_roles(tenant));
+    let query =
+        sqlx::query(fill(server, APPLICATIONS)).bind(server.database(tenant)).bind(cancellable_roles(tenant));
     let mut applications = Vec::new();
     for row in query.fetch_all(server).await? {
         let count = |column: usize| row.try_get::<i64, _>(column).map(|count| unsigned(count) as u32);
@@ -123,8 +134,8 @@ async fn applications(server: &Server, tenant: &TenantId) -> Result<Vec<Applicat
 
 /// Terminates all of the tenant's sessions that have this `application_name`, and returns their number.
 pub async fn end_application(server: &Server, tenant: &TenantId, application: &str) -> Result<u32, Error> {
-    let ended: i64 = sqlx::query_scalar(END_APPLICATION)
-        .bind(tenant.as_str())
+    let ended: i64 = sqlx::query_scalar(fill(server, END_APPLICATION))
+        .bind(server.database(tenant))
         .bind(cancellable_roles(tenant))
         .bind(application)
         .fetch_one(server)
@@ -142,8 +153,8 @@ pub async fn signal(
     // An invalid time becomes -1, which matches no session.
     let [session_start, statement_start] = [question.session_start_time, question.statement_start_time]
         .map(|start| start.map(|start| time::micros(&start).unwrap_or(-1)));
-    let query = sqlx::query_scalar(SIGNAL)
-        .bind(tenant.as_str())
+    let query = sqlx::query_scalar(fill(server, SIGNAL))
+        .bind(server.database(tenant))
         .bind(cancellable_roles(tenant))
         .bind(i64::from(pid))
         .bind(terminate)

@@ -7,7 +7,6 @@ use reeve_proto::v1::ErrorCounters;
 
 use super::unsigned;
 use crate::error::Error;
-use crate::identifiers::Ident;
 use crate::server::Server;
 
 const COUNTERS: &str = "SELECT xact_rollback, deadlocks, (extract(epoch FROM stats_reset) * 1000000)::bigint \
@@ -15,7 +14,7 @@ const COUNTERS: &str = "SELECT xact_rollback, deadlocks, (extract(epoch FROM sta
 
 /// Returns the counters of a tenant's database.
 pub async fn read(server: &Server, tenant: &TenantId) -> Result<ErrorCounters, Error> {
-    let (database, mut session) = (Ident::of(tenant), server.acquire("postgres").await?);
+    let (database, mut session) = (server.database(tenant), server.acquire("postgres").await?);
     let (rollbacks, deadlocks, reset): (i64, i64, Option<i64>) =
         sqlx::query_as(COUNTERS).bind(database.as_str()).fetch_one(&mut session).await?;
     server.release("postgres", session).await;

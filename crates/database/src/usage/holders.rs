@@ -9,7 +9,7 @@ use reeve_domain::group::usage::holders::{Activity, DatabaseAge, Holder, HolderK
 use sqlx::Row;
 use sqlx::postgres::PgRow;
 
-use super::unsigned;
+use super::{unsigned, whose};
 use crate::error::Error;
 use crate::identifiers::{self, Ident};
 use crate::marks::EMERGENCY_SESSION;
@@ -43,52 +43,55 @@ impl Tracker {
         let account = server.connector().account.as_str();
         let mut session = server.acquire("postgres").await?;
         let mut lock_blockers = BTreeMap::new();
-        let persistent = self.note_waits(report, now);
+        let persistent: Vec<String> =
+            self.note_waits(report, now).iter().map(|id| server.database(id)).collect();
         if report.databases.values().any(|load| load.lock_waits > 0) {
-            for row in sqlx::query(LOCK_QUEUES).bind(persistent).fetch_all(&mut session).await? {
-                if let Ok(tenant) = TenantId::parse(&text(&row, "datname")?) {
+            for row in
+                sqlx::query(whose::fill(server, LOCK_QUEUES)).bind(persistent).fetch_all(&mut session).await?
+            {
+                if let Some(tenant) = server.tenant_served_from(&text(&row, "datname")?) {
                     lock_blockers.insert(tenant, holder(&row, account)?);
                 }
             }
         }
-        let rows = sqlx::query(VACUUM_HOLDERS).fetch_all(&mut session).await?;
+        let rows = sqlx::query(whose::fill(server, VACUUM_HOLDERS)).fetch_all(&mut session).await?;
         let oldest: (String, i64, String, i64) = sqlx::query_as(OLDEST).fetch_one(&mut session).await?;
         server.release("postgres", session).await;
         Ok(Holders {
             lock_blockers,
-            vacuum: self.vacuum_holders(&rows, account, now)?,
-            oldest_xid: DatabaseAge { database: oldest.0, age: unsigned(oldest.1) },
-            oldest_multixact: DatabaseAge { database: oldest.2, age: unsigned(oldest.3) },
+            vacuum: self.vacuum_holders(server, &rows, now)?,
+            oldest_xid: DatabaseAge { database: known_as(server, oldest.0), age: unsigned(oldest.1) },
+            oldest_multixact: DatabaseAge { database: known_as(server, oldest.2), age: unsigned(oldest.3) },
         })
     }
 
-    /// Returns the databases that have had waiting sessions for a minute.
-    fn note_waits(&mut self, report: &Report, now: Instant) -> Vec<String> {
+    /// Returns the tenants that have had waiting sessions for a minute.
+    fn note_waits(&mut self, report: &Report, now: Instant) -> Vec<TenantId> {
         self.waiting.retain(|_, (_, last)| now - *last <= GAP_MAX);
         for (id, _) in report.databases.iter().filter(|(_, load)| load.lock_waits > 0) {
             self.waiting.entry(id.clone()).or_insert((now, now)).1 = now;
         }
         let long = self.waiting.iter().filter(|(_, (first, _))| now - *first >= LONG_WAIT);
-        long.map(|(id, _)| id.to_string()).collect()
+        long.map(|(id, _)| id.clone()).collect()
     }
 
     fn vacuum_holders(
         &mut self,
+        server: &Server,
         rows: &[PgRow],
-        account: &str,
         now: Instant,
     ) -> Result<Vec<VacuumHolder>, Error> {
         let first_round = *self.first_round.get_or_insert(now);
         let (mut found, mut held) = (Vec::new(), BTreeMap::new());
         for row in rows {
-            let holder = holder(row, account)?;
+            let holder = holder(row, &server.connector().account)?;
             let key = (holder.id.clone(), row.try_get::<i64, _>("xid")?);
             let since = self.held.get(&key).copied().unwrap_or(now);
             held.insert(key, since);
             let prepared_s: Option<i64> = row.try_get("prepared_s")?;
             found.push(VacuumHolder {
                 holder,
-                database: text(row, "datname")?,
+                database: known_as(server, text(row, "datname")?),
                 xid_age: unsigned(row.try_get("age")?),
                 held_s: prepared_s.map_or((now - since).as_secs(), unsigned),
                 predates_agent: prepared_s.is_none() && since == first_round,
@@ -100,6 +103,11 @@ impl Tracker {
     }
 }
 
+/// Replaces an adopted database's name with its tenant's id, by which the registry attributes an alert to the tenant.
+fn known_as(server: &Server, database: String) -> String {
+    server.tenant_served_from(&database).map_or(database, |tenant| tenant.to_string())
+}
+
 fn text(row: &PgRow, column: &str) -> Result<String, Error> {
     Ok(row.try_get::<Option<String>, _>(column)?.unwrap_or_default())
 }
@@ -107,12 +115,14 @@ fn text(row: &PgRow, column: &str) -> Result<String, Error> {
 /// Reads the columns that both queries have.
 fn holder(row: &PgRow, account: &str) -> Result<Holder, Error> {
     let id = text(row, "id")?;
+    let is_old_login: bool = row.try_get("is_old_login")?;
     let kind = match text(row, "source")?.as_str() {
         "prepared" => HolderKind::Prepared,
         "feedback" => HolderKind::Feedback,
         "slot" if id.starts_with("reeve_") => HolderKind::ReeveSlot,
         "slot" => HolderKind::OtherSlot,
         "autovacuum worker" => HolderKind::Autovacuum,
+        "client backend" if is_old_login => HolderKind::Service,
         "client backend" | "walsender" => {
             kind_of_login(&text(row, "role")?, &text(row, "application_name")?, account)
         }

@@ -7,7 +7,7 @@ use tracing::debug;
 
 use crate::agent_schema;
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix, quoted};
+use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
@@ -47,7 +47,7 @@ pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Op
 
 /// Makes one change to a tenant's database or roles.
 pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result<(), Error> {
-    let database = tenant.as_str();
+    let database = &server.database(tenant);
     if !matches!(change, Change::Connections(_)) {
         server.capabilities().require(Capability::EventTriggers, "a quota that blocks growth")?;
     }
@@ -56,15 +56,19 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
             let login = |suffix| {
                 format!("ALTER ROLE {} CONNECTION LIMIT {limit}", Ident::role(tenant, suffix).quoted())
             };
-            // The same formula as when the database is created.
-            let total =
-                format!("ALTER DATABASE {} CONNECTION LIMIT {}", Ident::of(tenant).quoted(), limit * 2 + 5);
-            let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
+            let mut statements = vec![login(RoleSuffix::A), login(RoleSuffix::B)];
+            // An adopted database keeps its own limit, because a lower one could refuse its old logins.
+            if !server.is_adopted(tenant) {
+                // The same formula as when the database is created.
+                let total = limit * 2 + 5;
+                statements.push(format!("ALTER DATABASE {} CONNECTION LIMIT {total}", quoted(database)));
+            }
             server.execute_ending_blockers("postgres", &statements).await
         }
         // Terminate any writer whose locks delay these statements, because that writer may be filling the disk.
         Change::Block => {
             let block = BLOCK.replace("{owner}", server.owner_role());
+            let block = block.replace("{or_old_login}", &or_old_login(server, tenant));
             let triggers =
                 agent_schema::add_triggers(agent_schema::QUOTA_TRIGGER, "INSERT OR UPDATE", "'r', 'p', 'v'");
             server.execute_ending_blockers(database, &[define_function(&block), triggers]).await
@@ -88,19 +92,33 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
     }
 }
 
+/// The end of the trigger's condition, which makes the quota apply to an adopted tenant's old logins. They are the
+/// members of the role `…_former`, apart from superusers and the admin account.
+fn or_old_login(server: &Server, tenant: &TenantId) -> String {
+    if !server.is_adopted(tenant) {
+        return String::new();
+    }
+    format!(
+        " OR session_user <> {} AND NOT current_setting('is_superuser')::bool \
+         AND pg_has_role(session_user, to_regrole({})::oid, 'MEMBER')",
+        literal(&server.connector().account),
+        literal(Ident::former(tenant).as_str())
+    )
+}
+
 /// Drops the quota's triggers that remain after growth was allowed again, including those of release 0.2. Fails if a
 /// table is in use.
 pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let statements =
         ["SET LOCAL lock_timeout = '50ms'".to_owned(), agent_schema::remove(PREFIX), REMOVE_0_2.to_owned()];
-    server.in_one_transaction(tenant.as_str(), &statements).await
+    server.in_one_transaction(&server.database(tenant), &statements).await
 }
 
 /// Whether the database has something for [`drop_triggers`] to drop.
 pub async fn has_triggers(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     let query = "SELECT coalesce(to_regproc('_reeve_agent.quota_refuse_growth'), \
         to_regproc('pg_catalog.reeve_refuse_growth')) IS NOT NULL";
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     Ok(sqlx::query_scalar(query).fetch_one(&mut session).await?)
 }
 

@@ -7,7 +7,7 @@ use reeve_domain::TenantId;
 use reeve_domain::group::usage::Load;
 use sqlx::Row;
 
-use super::{Sample, unsigned};
+use super::{Sample, unsigned, whose};
 use crate::error::Error;
 use crate::server::Server;
 
@@ -35,7 +35,7 @@ pub struct Database {
     pub oid: u64,
     pub counters: Counters,
     /// The connection limit of each login. 0 if the two logins' limits differ, or if the database's limit is not the
-    /// sum of those limits plus five.
+    /// sum of those limits plus five. An adopted database's limit is ignored.
     pub connection_limit: u32,
     /// A transaction that has written has been open for five seconds.
     pub has_long_writer: bool,
@@ -54,7 +54,7 @@ impl Sampler {
         let mut session = server.acquire("postgres").await?;
         let (used, limit, is_standby): (i64, i64, bool) =
             sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
-        let rows = sqlx::query(server.fill(DATABASES)).fetch_all(&mut session).await?;
+        let rows = sqlx::query(whose::fill(server, DATABASES)).fetch_all(&mut session).await?;
         let now = Instant::now();
         server.release("postgres", session).await;
 
@@ -62,7 +62,7 @@ impl Sampler {
         sample.report.connections = self.lowest_connections(now, unsigned(used) as u32);
         sample.report.connection_limit = unsigned(limit) as u32;
         for row in rows {
-            let Ok(tenant) = TenantId::parse(&row.try_get::<String, _>("datname")?) else {
+            let Ok(tenant) = TenantId::parse(&row.try_get::<String, _>("tenant")?) else {
                 continue;
             };
             let count = |column: &str| row.try_get::<i64, _>(column).map(unsigned);

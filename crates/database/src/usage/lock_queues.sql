@@ -2,13 +2,14 @@
 -- `$1` lists the databases that have had waiting sessions for a minute, although no single session may have waited long.
 WITH RECURSIVE activity AS MATERIALIZED (
     SELECT pid, datname, usename, application_name, backend_type, state, query_start, xact_start,
+        {is_old_login} AS is_old_login,
         wait_event_type IS NOT DISTINCT FROM 'Lock' AS waits
     FROM pg_stat_activity
 ), prepared AS MATERIALIZED (
     SELECT database, min(prepared) AS since FROM pg_prepared_xacts GROUP BY 1
 ), waiter AS (
     SELECT DISTINCT ON (datname) datname, pid, query_start FROM activity
-    WHERE waits AND backend_type = 'client backend' AND left(usename, 14) = datname
+    WHERE waits AND backend_type = 'client backend' AND {is_tenants}
     ORDER BY datname, query_start
 ), chain (datname, waiter, pid) AS (
     -- pg_blocking_pids and pg_locks briefly stop the lock manager, so ask them only about waits that may be long.
@@ -24,7 +25,7 @@ WITH RECURSIVE activity AS MATERIALIZED (
 -- pg_blocking_pids reports a prepared transaction as pid 0.
 SELECT DISTINCT ON (c.datname) c.datname::text AS datname, nullif(c.pid, 0)::text AS id,
     CASE WHEN c.pid = 0 THEN 'prepared' ELSE a.backend_type END AS source,
-    a.usename::text AS role, a.application_name, a.state
+    a.usename::text AS role, a.application_name, a.state, coalesce(a.is_old_login, false) AS is_old_login
 FROM chain c
 LEFT JOIN activity a USING (pid)
 LEFT JOIN prepared p ON c.pid = 0 AND p.database = c.datname

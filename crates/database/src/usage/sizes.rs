@@ -60,9 +60,9 @@ impl Sizes {
             due.extend(at.is_none_or(|at| at <= now).then_some((!has_quota, at, id)));
         }
         due.sort();
-        let names: Vec<String> = due.iter().take(PER_ROUND).map(|(_, _, id)| id.to_string()).collect();
+        let names: Vec<String> = due.iter().take(PER_ROUND).map(|(_, _, id)| server.database(id)).collect();
         for (name, bytes) in measure(server, names).await {
-            if let (Ok(id), Some(bytes)) = (TenantId::parse(&name), bytes)
+            if let (Some(id), Some(bytes)) = (server.tenant_served_from(&name), bytes)
                 && let Some(&database) = sample.databases.get(&id)
             {
                 self.0.insert(id, Measured { at: now, confirmed: now, bytes: unsigned(bytes), database });

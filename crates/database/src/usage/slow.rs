@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_domain::TenantId;
 
-use super::unsigned;
+use super::{unsigned, whose};
 use crate::error::Error;
 use crate::server::Server;
 
@@ -19,7 +19,7 @@ const RUNNING: &str = "
         (extract(epoch FROM now() - query_start) * 1000)::bigint, coalesce(wait_event_type = 'Lock', false),
         coalesce(query, '')
     FROM pg_stat_activity
-    WHERE state = 'active' AND backend_type = 'client backend' AND usename IN (datname || '_a', datname || '_b')
+    WHERE state = 'active' AND backend_type = 'client backend' AND {is_service}
         AND query_start <= now() - $1::bigint * interval '1 millisecond' AND datid IN {our_databases}";
 
 /// One execution of a statement. It has no `Debug`, because the statement's text may contain a tenant's data.
@@ -44,11 +44,11 @@ pub fn sample_interval(threshold_ms: u32) -> Duration {
 /// The statements that are running now, and have reached the threshold.
 pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Error> {
     let rows: Vec<(String, i32, i64, i64, bool, String)> =
-        sqlx::query_as(server.fill(RUNNING)).bind(i64::from(threshold_ms)).fetch_all(server).await?;
+        sqlx::query_as(whose::fill(server, RUNNING)).bind(i64::from(threshold_ms)).fetch_all(server).await?;
     let runs =
         rows.into_iter().filter_map(|(database, pid, start_micros, duration_ms, waited_for_lock, text)| {
             Some(Run {
-                tenant: TenantId::parse(&database).ok()?,
+                tenant: server.tenant_served_from(&database)?,
                 pid,
                 start_micros,
                 duration_ms: unsigned(duration_ms),

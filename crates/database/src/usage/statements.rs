@@ -11,7 +11,7 @@ use reeve_proto::v1::{MemberActivity, StatementStatistics};
 use sqlx::AssertSqlSafe;
 use tokio::sync::Mutex;
 
-use super::{own_statements, unsigned};
+use super::{own_statements, unsigned, whose};
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -20,27 +20,28 @@ const LISTED_MAX: usize = 20;
 /// Shown in place of the text of a statement that ran in the time range, and was then reset or evicted.
 const TEXT_DROPPED: &str = "(PostgreSQL no longer has the text of this statement)";
 
-/// Selects the totals of the services of the tenant `$1`, or of all tenants if `$1` is NULL. The services switch between
-/// two logins at each password rotation. The query does not read the file of the statements' texts.
+/// Selects the totals of the services in the database `$1`, or in all databases if `$1` is NULL. The services switch
+/// between two logins at each password rotation. The query does not read the file of the statements' texts.
 const TOTALS: &str = "
     SELECT s.dbid::bigint, s.userid::bigint, s.queryid, sum(s.calls)::bigint, sum(s.rows)::bigint,
         sum(s.total_exec_time), max(s.max_exec_time)
-    FROM {schema}.pg_stat_statements(false) s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
-    WHERE ($1::text IS NULL OR d.datname = $1) AND r.rolname IN (d.datname || '_a', d.datname || '_b')
-        AND s.queryid IS NOT NULL AND s.calls > 0
+    FROM {schema}.pg_stat_statements(false) s JOIN pg_database d ON d.oid = s.dbid
+        JOIN (SELECT oid, rolname AS usename FROM pg_roles) r ON r.oid = s.userid
+    WHERE ($1::text IS NULL OR d.datname = $1) AND {is_service} AND s.queryid IS NOT NULL AND s.calls > 0
     GROUP BY 1, 2, 3";
 const RESETS: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
     coalesce(extract(epoch FROM stats_reset) * 1000, 0)::bigint, dealloc FROM {schema}.pg_stat_statements_info";
 const DATABASE: &str = "SELECT oid::bigint FROM pg_database WHERE datname = $1";
-/// Selects the texts of the statements `$2`, as the services of the tenant `$1` sent them.
+/// Selects the texts of the statements `$2`, as the services in the database `$1` sent them.
 const TEXTS: &str = "
     SELECT s.queryid, coalesce(left(min(s.query), 8000), '')
-    FROM {schema}.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid JOIN pg_roles r ON r.oid = s.userid
-    WHERE d.datname = $1 AND r.rolname IN ($1 || '_a', $1 || '_b') AND s.queryid = ANY ($2) GROUP BY 1";
+    FROM {schema}.pg_stat_statements s JOIN pg_database d ON d.oid = s.dbid
+        JOIN (SELECT oid, rolname AS usename FROM pg_roles) r ON r.oid = s.userid
+    WHERE d.datname = $1 AND {is_service} AND s.queryid = ANY ($2) GROUP BY 1";
 /// Like [`TEXTS`], for the statements that sessions are running or have run last.
 const SESSION_TEXTS: &str = "
     SELECT query_id, min(query) FROM pg_stat_activity
-    WHERE datname::text = $1 AND usename::text IN ($1 || '_a', $1 || '_b') AND query_id = ANY ($2) GROUP BY 1";
+    WHERE datname::text = $1 AND {is_service} AND query_id = ANY ($2) GROUP BY 1";
 /// The schema's name is returned already quoted, so it is safe to put into SQL.
 pub(super) const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
     (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')";
@@ -118,10 +119,10 @@ impl Statements {
         if since.is_some() && !knows_resets {
             return Ok(Err(OUTDATED));
         }
-        let database: Option<i64> =
-            sqlx::query_scalar(DATABASE).bind(tenant.as_str()).fetch_optional(server).await?;
+        let name = server.database(tenant);
+        let database: Option<i64> = sqlx::query_scalar(DATABASE).bind(&name).fetch_optional(server).await?;
         let database = database.unwrap_or_default() as u32;
-        let entries = totals(server, &schema, Some(tenant.as_str())).await?;
+        let entries = totals(server, &schema, Some(&name)).await?;
         let now = Snapshot { entries, ..resets.unwrap_or_default() };
         let mut ranking = match since {
             Some(since) => history.rank(database, &now, since.as_millis() as u64),
@@ -130,7 +131,7 @@ impl Statements {
         drop(history);
         ranking.statements.truncate(LISTED_MAX + own_statements::COUNT);
         let ids: Vec<i64> = ranking.statements.iter().map(|(id, _)| *id).collect();
-        let query = sqlx::query_as(in_schema(TEXTS, &schema)).bind(tenant.as_str()).bind(ids);
+        let query = sqlx::query_as(in_schema(server, TEXTS, &schema)).bind(&name).bind(ids);
         let texts: Vec<(i64, String)> = query.fetch_all(server).await?;
         activity.statements = described(server, &ranking.statements, &BTreeMap::from_iter(texts));
         activity.statements_start_time = knows_resets.then(|| time::timestamp(ranking.start));
@@ -146,10 +147,14 @@ pub async fn texts(
     tenant: &TenantId,
     ids: Vec<i64>,
 ) -> Result<BTreeMap<i64, String>, Error> {
-    let mut texts: Vec<(i64, String)> =
-        sqlx::query_as(SESSION_TEXTS).bind(tenant.as_str()).bind(ids.clone()).fetch_all(server).await?;
+    let name = server.database(tenant);
+    let mut texts: Vec<(i64, String)> = sqlx::query_as(whose::fill(server, SESSION_TEXTS))
+        .bind(&name)
+        .bind(ids.clone())
+        .fetch_all(server)
+        .await?;
     if let Ok(schema) = schema(server, false).await? {
-        let query = sqlx::query_as(in_schema(TEXTS, &schema)).bind(tenant.as_str()).bind(ids);
+        let query = sqlx::query_as(in_schema(server, TEXTS, &schema)).bind(&name).bind(ids);
         let recorded: Vec<(i64, String)> = query.fetch_all(server).await?;
         texts.extend(recorded);
     }
@@ -202,7 +207,7 @@ async fn schema(server: &Server, is_primary: bool) -> Result<Result<String, Miss
 /// Returns a snapshot without entries. `None` if the extension is too old to report its resets.
 async fn resets(server: &Server, schema: &str) -> Result<Option<Snapshot>, Error> {
     let row: Result<(i64, i64, i64), sqlx::Error> =
-        sqlx::query_as(in_schema(RESETS, schema)).fetch_one(server).await;
+        sqlx::query_as(in_schema(server, RESETS, schema)).fetch_one(server).await;
     match row.map_err(Error::from) {
         Ok((at, reset, evictions)) => Ok(Some(Snapshot {
             at: Stamp(unsigned(at)),
@@ -215,9 +220,13 @@ async fn resets(server: &Server, schema: &str) -> Result<Option<Snapshot>, Error
     }
 }
 
-async fn totals(server: &Server, schema: &str, tenant: Option<&str>) -> Result<BTreeMap<Key, Counts>, Error> {
+async fn totals(
+    server: &Server,
+    schema: &str,
+    database: Option<&str>,
+) -> Result<BTreeMap<Key, Counts>, Error> {
     let rows: Vec<TotalsRow> =
-        sqlx::query_as(in_schema(TOTALS, schema)).bind(tenant).fetch_all(server).await?;
+        sqlx::query_as(in_schema(server, TOTALS, schema)).bind(database).fetch_all(server).await?;
     let entries = rows.into_iter().map(|(database, role, query, calls, rows, total_ms, max_ms)| {
         let key = Key { database: database as u32, role: role as u32, query };
         (key, Counts { calls: unsigned(calls), rows: unsigned(rows), total_ms, max_ms })
@@ -225,6 +234,6 @@ async fn totals(server: &Server, schema: &str, tenant: Option<&str>) -> Result<B
     Ok(entries.collect())
 }
 
-fn in_schema(query: &str, schema: &str) -> AssertSqlSafe<String> {
-    AssertSqlSafe(query.replace("{schema}", schema))
+fn in_schema(server: &Server, query: &str, schema: &str) -> AssertSqlSafe<String> {
+    AssertSqlSafe(whose::fill(server, query).0.replace("{schema}", schema))
 }

@@ -1,6 +1,5 @@
 //! Measures the temporary files that running statements hold. A file's name has the pid of the session that made it.
 
-use reeve_domain::TenantId;
 use reeve_domain::group::usage::Report;
 
 use super::unsigned;
@@ -28,7 +27,8 @@ pub async fn fill(server: &Server, report: &mut Report) -> Result<(), Error> {
         load.temp_file_bytes = Some(0);
     }
     for (database, bytes) in rows {
-        if let Some(load) = TenantId::parse(&database).ok().and_then(|id| report.databases.get_mut(&id)) {
+        if let Some(load) = server.tenant_served_from(&database).and_then(|id| report.databases.get_mut(&id))
+        {
             load.temp_file_bytes = Some(unsigned(bytes));
         }
     }

@@ -7,7 +7,7 @@ WITH activity AS MATERIALIZED (
     -- A slot or a standby cannot advance past the oldest running transaction, so that part of its age is not its fault.
     SELECT greatest(0, (SELECT max(age(backend_xid)) FROM activity), (SELECT max(age(transaction)) FROM pg_prepared_xacts))
 ), holder AS (
-    SELECT backend_type AS source, pid::text AS id, datname, usename AS role, application_name, state, xid,
+    SELECT backend_type AS source, pid::text AS id, datname, usename, application_name, state, xid,
         age(xid) AS age, xact_start AS since, 0 AS wal_bytes
     FROM activity
     WHERE xact_start < now() - interval '1 min' AND leader_pid IS NULL AND backend_type <> 'autovacuum worker'
@@ -31,7 +31,7 @@ WITH activity AS MATERIALIZED (
         -- An invalidated slot holds nothing back, although it may still show its xmin.
         AND wal_status IS DISTINCT FROM 'lost'
 )
-SELECT source, id, datname::text, role::text, application_name, state, coalesce(xid::text::bigint, 0) AS xid,
-    coalesce(age, 0)::bigint AS age, wal_bytes::bigint,
+SELECT source, id, datname::text, usename::text AS role, application_name, state, coalesce(xid::text::bigint, 0) AS xid,
+    coalesce(age, 0)::bigint AS age, wal_bytes::bigint, {is_old_login} AS is_old_login,
     CASE WHEN source = 'prepared' THEN extract(epoch FROM now() - since)::bigint END AS prepared_s
 FROM holder ORDER BY coalesce(age, 0) DESC, since, id LIMIT 200

@@ -30,6 +30,7 @@ mod apply;
 mod backup;
 mod capabilities;
 mod checks;
+mod database_names;
 mod decoding;
 mod logins;
 mod migrations;

@@ -24,7 +24,7 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
         manifest: Some(&manifest),
         recorded: manifest.contents.as_ref().filter(|recorded| recorded.version == contents::VERSION),
     };
-    let database = context.tenant.id.as_str();
+    let database = &context.hosting.server().database(&context.tenant.id);
     if !provision::exists(context.hosting.server(), &context.tenant.id).await? {
         return Ok(Outcome::Done(Proof::of(format!("{NOT_CHECKED}the server lacks the tenant's database"))));
     }

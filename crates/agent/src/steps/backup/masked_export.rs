@@ -46,7 +46,8 @@ pub(super) async fn draft(services: &Services, context: &Context<'_>, order: &Ma
 }
 
 async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExport) -> Result<Proof, Error> {
-    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
+    let hosting = context.hosting;
+    let database = &hosting.server().database(&context.tenant.id);
     let masker = backup::masker(services, order.masking.as_ref()).await?;
     let mut session = dump_session(hosting.server(), database).await?;
     let (pg_dump, stdout) = dump::start(hosting.server(), database, &ARGS)?;
@@ -162,7 +163,8 @@ async fn send_draft(
     context: &Context<'_>,
     order: &MaskedExport,
 ) -> Result<Proof, Error> {
-    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
+    let hosting = context.hosting;
+    let database = &hosting.server().database(&context.tenant.id);
     let mut session = dump_session(hosting.server(), database).await?;
     let (pg_dump, stdout) = dump::start(hosting.server(), database, &["--schema-only", QUOTE_ALL])?;
     let read = async {

@@ -143,7 +143,7 @@ impl Attempt<'_> {
     }
 
     async fn prepare(&self) -> Result<(), Error> {
-        let database = &self.backup.tenant_id;
+        let database = &self.server.database_of(&self.backup.tenant_id);
         let mut admin =
             connect(&self.server.bulk_options(&self.server.connector().account, "postgres")).await?;
         let Some(host) = self.context.hosting.own().filter(|_| self.is_standby) else {
@@ -163,7 +163,7 @@ impl Attempt<'_> {
 
     /// Opens the snapshot. For an online move, also returns the LSN at which the move's slot begins.
     async fn open_snapshot(&self) -> Result<(Snapshot, Option<u64>), Error> {
-        let database = &self.backup.tenant_id;
+        let database = &self.server.database_of(&self.backup.tenant_id);
         let Some(source) = moved_source(self.context, self.order) else {
             return Ok((Snapshot::open(&self.server, database).await?, None));
         };
@@ -180,8 +180,8 @@ impl Attempt<'_> {
 
     /// Dumps the database into the store, and verifies what was stored.
     async fn write(&self, parts: &mut Parts) -> Result<Manifest, Error> {
-        let (progress, id, database) =
-            (self.context.progress, &self.backup.backup_id, &self.backup.tenant_id);
+        let (progress, id) = (self.context.progress, &self.backup.backup_id);
+        let database = &self.server.database_of(&self.backup.tenant_id);
         progress.begin("dumping", 0, "bytes");
         let (mut snapshot, slot_lsn) = Box::pin(self.open_snapshot()).await?;
         if self.is_standby && snapshot.has_unlogged_tables {

@@ -62,9 +62,9 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
             .push(format!("without pg_restore --create, also run: ALTER DATABASE NAME SET {name} = {value}"));
     }
     let query = "SELECT string_agg(DISTINCT role::regrole::text, ', ') FROM pg_policy, unnest(polroles) AS role WHERE role <> 0";
-    let roles: Option<String> = sqlx::query_scalar(query)
-        .fetch_one(&mut context.hosting.server().control(tenant.id.as_str()).await?)
-        .await?;
+    let server = context.hosting.server();
+    let mut session = server.control(&server.database(&tenant.id)).await?;
+    let roles: Option<String> = sqlx::query_scalar(query).fetch_one(&mut session).await?;
     warnings.extend(
         roles.map(|roles| {
             format!("policies name these roles, which must exist before pg_restore runs: {roles}")
@@ -74,7 +74,8 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
 }
 
 async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> Result<u64, Error> {
-    let (hosting, database) = (context.hosting, context.tenant.id.as_str());
+    let hosting = context.hosting;
+    let database = &hosting.server().database(&context.tenant.id);
     roles::admit_dump(hosting.server(), database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Leave out the privileges. They refer to Reeve's roles, which do not exist on another server.

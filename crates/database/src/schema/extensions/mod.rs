@@ -75,7 +75,7 @@ pub async fn prepare(
     if wanted.is_empty() {
         return Ok(created);
     }
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     for (extension, location) in wanted {
         if extension.name == STATISTICS && !allowed.contains(&extension.name) {
             created.lacks_statistics = true;
@@ -180,7 +180,9 @@ async fn create(
     if extension.cascade {
         create.push_str(" CASCADE");
     }
-    statements.extend([SET_ASIDE.replace("$schema", &literal(schema)), create, PUT_BACK.to_owned()]);
+    let [set_aside, put_back] =
+        [SET_ASIDE, PUT_BACK].map(|sql| sql.replace("$tenant", &literal(tenant.as_str())));
+    statements.extend([set_aside.replace("$schema", &literal(schema)), create, put_back]);
     // Several statements in one message are one transaction.
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n"))).execute(session).await;
     // The statements are tried even if the admin account is not a superuser, because some providers let such an

@@ -1,7 +1,7 @@
 -- Undoes set_aside.sql, and makes the new extensions safe and usable for the tenant.
 DO $reeve$
 DECLARE
-    tenant text := left(current_database(), 14);
+    tenant text := $tenant;
     earlier oid[] := current_setting('reeve.extensions');
     one record;
 BEGIN

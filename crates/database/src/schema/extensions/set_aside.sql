@@ -6,7 +6,7 @@
 SELECT set_config('reeve.schema', $schema, true), set_config('reeve.extensions', ARRAY(SELECT oid FROM pg_extension)::text, true);
 DO $reeve$
 DECLARE
-    tenant text := left(current_database(), 14);
+    tenant text := $tenant;
     writers text[];
     one record;
 BEGIN
@@ -17,7 +17,8 @@ BEGIN
         LOCK TABLE pg_proc, pg_operator IN SHARE ROW EXCLUSIVE MODE;
     END IF;
     writers := ARRAY(SELECT backend_xid::text FROM pg_stat_activity
-        WHERE datname = current_database() AND starts_with(usename, tenant));
+        WHERE datname = current_database() AND (starts_with(usename, tenant)
+            OR pid <> pg_backend_pid() AND pg_has_role(usesysid, to_regrole(tenant || '_former')::oid, 'MEMBER')));
     WHILE EXISTS (SELECT FROM pg_locks WHERE transactionid::text = ANY (writers)) LOOP
         IF clock_timestamp() > now() + interval '20 seconds' THEN
             RAISE lock_not_available USING MESSAGE = 'a transaction of the tenant that has written is still open';

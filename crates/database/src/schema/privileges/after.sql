@@ -2,7 +2,7 @@
 -- a file has revoked.
 DO $reeve$
 DECLARE
-    app text := left(current_database(), 14);
+    app text := {this_tenant};
     state jsonb := $state;
     is_automatic boolean := state ->> 'grants' <> 'stated';
     lacked text[] := ARRAY(SELECT jsonb_array_elements_text(state -> 'owner_lacks'));

@@ -1,7 +1,7 @@
 -- Sets the default privileges that the channel asks for, and records its options in the comment on schema _reeve.
 DO $reeve$
 DECLARE
-    app text := left(current_database(), 14);
+    app text := {this_tenant};
     wanted jsonb := $wanted;
     state jsonb := $state;
     is_stated boolean := wanted ->> 'grants' = 'stated';
@@ -32,7 +32,8 @@ BEGIN
         IF one.kind = 'FUNCTIONS' AND is_stated THEN
             -- Restore PostgreSQL's own default, which files with explicit grants assume.
             ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO PUBLIC;
-        ELSIF one.kind = 'FUNCTIONS' THEN
+        ELSIF one.kind = 'FUNCTIONS' AND to_regrole(app || '_former') IS NULL THEN
+            -- An adopted database keeps that default, on which its other roles may rely.
             ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
         END IF;
     END LOOP;

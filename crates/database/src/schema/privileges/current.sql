@@ -19,6 +19,6 @@ SELECT target, concat(format('REVOKE ALL ON %s FROM %s;', target, concat_ws(', '
             WHERE o.class = 'pg_class'::regclass AND attrelid = o.id AND NOT attisdropped) AS part (name, acl),
         aclexplode(part.acl) AS a
     WHERE a.grantee = 0 OR pg_get_userbyid(a.grantee) IN (app, ddl, app || '_read'))) AS statements
-FROM objects o, left(current_database(), 14) AS app,
+FROM objects o, CAST($tenant AS text) AS app,
     LATERAL (SELECT CASE pg_get_userbyid(o.owner) WHEN app || '_ddl' THEN app || '_ddl' END) AS own (ddl)
 WHERE NOT EXISTS (SELECT FROM pg_depend d WHERE d.classid = o.class AND d.objid = o.id AND d.deptype = 'e')

@@ -6,7 +6,7 @@
 -- row-level security, which would apply to the group. _reeve.refresh_materialized_view works in every case.
 DO $reeve$
 DECLARE
-    logins name := left(current_database(), 14);
+    logins name := {this_tenant};
     matview record;
     has_row_security boolean := EXISTS (SELECT FROM pg_class WHERE relrowsecurity);
 BEGIN

@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
 use crate::roles::{create_if_missing, joined};
 use crate::server::Server;
+use crate::server::adopted::with_this_tenant;
 
 /// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
 /// `$history` lists the migration tool's history tables, on which the role needs only read access.
@@ -99,8 +100,8 @@ pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Erro
 
 /// The SQL of [`grant`], to run in an open transaction.
 pub fn grant_statements(setup: &Setup) -> String {
-    let mut sql =
-        format!("{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}", filled(AFTER, setup), reader::grant_statement());
+    let (after, views) = (filled(AFTER, setup), with_this_tenant(MATERIALIZED_VIEWS));
+    let mut sql = format!("{OWN_PATH}; {after}; {views}; {}", reader::grant_statement());
     sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
     sql
 }
@@ -112,7 +113,8 @@ async fn run(session: &mut PgConnection, sql: String) -> Result<(), Error> {
 }
 
 fn filled(sql: &str, setup: &Setup) -> String {
-    sql.replace("$state", STATE)
+    with_this_tenant(sql)
+        .replace("$state", STATE)
         .replace("$owner_lacks", OWNER_LACKS)
         .replace("$history", &history_tables(setup))
 }
@@ -137,29 +139,31 @@ fn execute_each(query: &str) -> String {
 /// for each object.
 pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let defaults = DEFAULTS.replace("$role", &literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()));
+    let current = current_of(tenant);
     let query =
-        format!("SELECT statements FROM ({CURRENT}) AS c UNION ALL SELECT give FROM ({defaults}) AS d");
-    let mut session = server.control(tenant.as_str()).await?;
+        format!("SELECT statements FROM ({current}) AS c UNION ALL SELECT give FROM ({defaults}) AS d");
+    let mut session = server.control(&server.database(tenant)).await?;
     let statements: Vec<String> =
         sqlx::query_scalar(sqlx::AssertSqlSafe(query)).fetch_all(&mut session).await?;
     Ok([clear_defaults()].into_iter().chain(statements).collect())
 }
 
 /// Finds the objects in this tenant's database on which the application lacks one of its usual privileges. Returns SQL
-/// that reproduces those objects' privileges in any other tenant's database.
+/// that reproduces those objects' privileges in any other tenant's database, in a session of that tenant's roles.
 pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String, Error> {
     let missing = missing(&Ident::of(tenant), &reeve_schema::Layout::Numbered.into());
+    let current = current_of(tenant);
     let query = format!(
-        "SELECT statements FROM ({CURRENT}) AS c WHERE target IN (SELECT target FROM ({missing}) AS m) ORDER BY 1"
+        "SELECT statements FROM ({current}) AS c WHERE target IN (SELECT target FROM ({missing}) AS m) ORDER BY 1"
     );
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     let statements: Vec<String> =
         sqlx::query_scalar(sqlx::AssertSqlSafe(query)).fetch_all(&mut session).await?;
     let block = |sql: &String| {
         let sql = literal(&sql.replace(tenant.as_str(), TENANT));
         format!(
             "DO {};\n",
-            literal(&format!("BEGIN EXECUTE replace({sql}, '{TENANT}', left(current_database(), 14)); END"))
+            literal(&format!("BEGIN EXECUTE replace({sql}, '{TENANT}', left(session_user, 14)); END"))
         )
     };
     Ok(statements.iter().map(block).collect())
@@ -168,7 +172,7 @@ pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String
 /// Checks in the catalogs that `login` has its privileges. A missing privilege is accepted only if a migration file
 /// revoked it or did not grant it.
 pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &Setup) -> Result<(), Error> {
-    let mut session = server.control(tenant.as_str()).await?;
+    let mut session = server.control(&server.database(tenant)).await?;
     // Check only objects that Reeve's roles own. On a shared server, the provider's template0 may contain other
     // objects.
     let is_ours = server.fill("owner IN {our_roles}").0;
@@ -208,6 +212,10 @@ pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setu
         )));
     }
     Ok(())
+}
+
+fn current_of(tenant: &TenantId) -> String {
+    CURRENT.replace("$tenant", &literal(tenant.as_str()))
 }
 
 fn missing(role: &Ident, setup: &Setup) -> String {

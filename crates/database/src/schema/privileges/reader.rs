@@ -1,6 +1,7 @@
 //! Keeps the privileges of a tenant's reader role up to date as migrations change the schema.
 
 use super::STATE;
+use crate::server::adopted::{THIS_TENANT, with_this_tenant};
 
 const GRANTS: &str = include_str!("reader_grants.sql");
 
@@ -10,12 +11,12 @@ pub(crate) fn grant_statement() -> String {
     let grants = grants();
     format!(
         "DO $reeve$ DECLARE change text; BEGIN
-            IF to_regrole(left(current_database(), 14) || '_read') IS NULL THEN RETURN; END IF;
+            IF to_regrole({THIS_TENANT} || '_read') IS NULL THEN RETURN; END IF;
             FOR change IN {grants} LOOP EXECUTE change; END LOOP;
         END $reeve$"
     )
 }
 
 pub(crate) fn grants() -> String {
-    GRANTS.replace("$state", STATE)
+    with_this_tenant(GRANTS).replace("$state", STATE)
 }

@@ -6,16 +6,17 @@
 -- view needs it.
 --
 -- If the channel maps a role name to the reader, only the migration files decide which schemas and tables it can read.
-WITH schemas AS (
+WITH roles AS MATERIALIZED (
+    SELECT to_regrole(id || '_read')::oid AS reader, to_regrole(id)::oid AS app FROM (SELECT {this_tenant}) AS own (id)
+), schemas AS (
     SELECT oid, nspname, nspowner, nspacl, reader, app, $state -> 'reader' IS DISTINCT FROM 'true' AS follows_app
-    FROM pg_namespace, CAST(to_regrole(left(current_database(), 14) || '_read') AS oid) AS reader,
-        CAST(to_regrole(left(current_database(), 14)) AS oid) AS app
+    FROM pg_namespace, roles
     WHERE reader IS NOT NULL AND nspname <> 'information_schema' AND NOT starts_with(nspname, 'pg_')
 ), restricted AS (
     -- The tables with a restrictive policy for the application. The reader gets no access, because that policy would
     -- not apply to it.
     SELECT polrelid FROM pg_policy
-    WHERE NOT polpermissive AND polcmd IN ('r', '*') AND to_regrole(left(current_database(), 14)) = ANY (polroles)
+    WHERE NOT polpermissive AND polcmd IN ('r', '*') AND (SELECT app FROM roles) = ANY (polroles)
 ), routines AS (
     SELECT f.oid, f.proowner, f.proacl, f.prosecdef, s.follows_app, s.reader, s.app, f.prosecdef AND (f.provolatile = 'v' OR EXISTS (
             SELECT FROM pg_proc called WHERE called.provolatile = 'v' AND (called.oid >= 16384 OR called.proname IN ('nextval', 'setval'))

@@ -17,6 +17,7 @@ mod evacuation;
 mod external;
 mod group;
 mod group_config;
+pub mod handover;
 mod health;
 pub mod history;
 mod holders;

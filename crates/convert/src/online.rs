@@ -15,7 +15,7 @@ use reeve_domain::values::Name;
 use reeve_domain::{Operation, Stamp, State, backup};
 
 use crate::text::plain;
-use crate::{BadField, agent, endpoint, line, time};
+use crate::{BadField, agent, endpoint, handover, line, time};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
@@ -305,6 +305,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             database,
             verifier: known.verifier.clone(),
             start_lsn: known.start_lsn,
+            streams: handover::candidates(state, operation),
         }),
         Goal::FollowChanges => Input::FollowChanges(v1::FollowChanges {
             name,
@@ -325,6 +326,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         Goal::FinishCopy => Input::FinishCopy(v1::FinishCopy {
             database,
             keep_as: backup::kept_database(&operation.tenant, &operation.id),
+            streams: handover::marked(state, operation),
         }),
         Goal::ReceiveChanges => Input::ReceiveChanges(v1::ReceiveChanges {
             database,
@@ -373,6 +375,10 @@ pub fn sync_response(state: &State, operation: &Operation, now: Stamp) -> v1::Sy
     let waiting_for = switch::waits_for(state, operation, now);
     v1::SyncMoveResponse {
         may_switch: waiting_for.is_none(),
+        streams: match waiting_for {
+            None => handover::candidates(state, operation),
+            Some(_) => Vec::new(),
+        },
         force: online::of(operation).is_some_and(|known| known.is_switch_forced),
         waiting_for: waiting_for.unwrap_or_default(),
         holding: switch::is_holding(operation),

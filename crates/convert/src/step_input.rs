@@ -21,7 +21,7 @@ use reeve_domain::values::Slug;
 use reeve_domain::{Operation, Stamp, State, TenantId};
 
 use crate::text::plain;
-use crate::{BadField, line, mask, migration, online, time, wal_archive};
+use crate::{BadField, handover, line, mask, migration, online, time, wal_archive};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
@@ -221,10 +221,14 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         (_, Goal::LoadDatabase) => {
             accepting(restore.accept_differences, load_backup(staged, operation.backups().first()?))
         }
-        (Source::Kept(kept), Goal::SwapDatabase) => {
-            Input::SwapDatabase(v1::SwapDatabase { database: kept.name.clone(), keep_as })
+        (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: kept.name.clone(),
+            keep_as,
+            streams: Vec::new(),
+        }),
+        (_, Goal::SwapDatabase) => {
+            Input::SwapDatabase(v1::SwapDatabase { database: staged, keep_as, streams: Vec::new() })
         }
-        (_, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase { database: staged, keep_as }),
         (_, Goal::DropSideDatabase) => {
             Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] })
         }
@@ -263,8 +267,18 @@ fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) 
 
 fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> Option<Input> {
     let take = task.current_take();
-    if goal != Goal::TakeBackup {
-        return arrival_input(operation, &take.backup, task.accept_differences, goal);
+    let any = |streams: Vec<v1::MovedStream>| (!streams.is_empty()).then_some(v1::MovedStreams { streams });
+    match goal {
+        Goal::FreezeWrites => return any(handover::candidates(state, operation)).map(Input::FreezeWrites),
+        Goal::ConfirmFreeze => return any(handover::marked(state, operation)).map(Input::ConfirmFreeze),
+        Goal::TakeBackup => {}
+        _ => {
+            let mut input = arrival_input(operation, &take.backup, task.accept_differences, goal)?;
+            if let Input::SwapDatabase(swap) = &mut input {
+                swap.streams = handover::marked(state, operation);
+            }
+            return Some(input);
+        }
     }
     Some(Input::TakeBackup(v1::TakeBackup {
         hash_rows: ![&task.from, &task.to].iter().all(|group| differences::is_supported(state, group)),
@@ -287,7 +301,9 @@ fn arrival_input(
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match goal {
         Goal::LoadDatabase => accepting(accept_differences, load_backup(database, source)),
-        Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
+        Goal::SwapDatabase => {
+            Input::SwapDatabase(v1::SwapDatabase { database, keep_as, streams: Vec::new() })
+        }
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
         Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] }),
         _ => return None,
@@ -373,6 +389,7 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                     .collect(),
             })
         }
+        v1::step_report::Result::StreamsMarked(marks) => handover::marks_from_wire(&marks),
         v1::step_report::Result::StatementsCleared(_) => StepResult::StatementsCleared,
         v1::step_report::Result::InvalidIndexes(invalid) => {
             if invalid.oids.len() > INVALID_INDEXES_MAX {

@@ -16,9 +16,13 @@
 //!
 //! After a schema change or an edit of the stream, `outdated` and `resend` send the affected tables again, while the
 //! other tables keep streaming.
+//!
+//! When a tenant moves, `departure` and `arrival` let its streams continue on the target without a gap.
 
+pub(crate) mod arrival;
 pub mod continuity;
 mod delivery;
+pub(crate) mod departure;
 mod progress;
 mod resend;
 mod runner;

@@ -18,7 +18,7 @@ use tracing::{Instrument, info_span, warn};
 use super::continuity::{Continuity, FELL_BEHIND};
 use super::progress::Progress;
 use super::sink::Sink;
-use super::{Lag, stream};
+use super::{Lag, arrival, stream};
 use crate::hosting::Hosting;
 
 /// The maximum number of concurrent snapshots. A stream can be defined for a whole migration channel. It then starts
@@ -38,6 +38,8 @@ pub struct Runner {
     /// Maps each stream's slot name to the stream's database. The isolation check gets a copy of this map, and does
     /// not report the slots in it.
     registered: BTreeMap<String, String>,
+    /// Releases the WAL that is retained for the streams of tenants that are moving here.
+    release: JoinSet<()>,
 }
 
 /// The state that all stream tasks share.
@@ -96,6 +98,7 @@ impl Runner {
             allowed_hosts: Vec::new(),
             swept: None,
             registered: BTreeMap::new(),
+            release: JoinSet::new(),
         }
     }
 
@@ -103,7 +106,11 @@ impl Runner {
     pub async fn apply(&mut self, response: SyncStreamsResponse) {
         let wanted = response.streams.iter().filter(|order| order.end_reason.is_empty());
         let database = |order: &StreamOrder| self.context.hosting.server().database_of(&order.tenant_id);
-        let wanted: BTreeMap<_, _> = wanted.map(|order| (slots::name(order), database(order))).collect();
+        let mut wanted: BTreeMap<_, _> = wanted.map(|order| (slots::name(order), database(order))).collect();
+        let arriving: Vec<String> = response.arriving.iter().map(arrival::slot_of).collect();
+        for (slot, stream) in arriving.iter().zip(&response.arriving) {
+            wanted.insert(slot.clone(), self.context.hosting.server().database_of(&stream.tenant_id));
+        }
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
@@ -129,6 +136,7 @@ impl Runner {
 
         if self.swept.is_none_or(|at| at.elapsed() >= SWEEP_EVERY) {
             self.poll_for_idle_streams();
+            self.release_wal_of(arriving);
             if let Err(error) = self.limit_wal().await {
                 warn!(%error, "cannot yet drop a slot that holds too much WAL");
             }
@@ -272,6 +280,19 @@ impl Runner {
                     }
                 });
             }
+        }
+    }
+
+    /// Keeps the slots of arriving streams from retaining WAL while a move waits for its switch.
+    fn release_wal_of(&mut self, arriving: Vec<String>) {
+        while self.release.try_join_next().is_some() {}
+        if !arriving.is_empty() && self.release.is_empty() {
+            let context = self.context.clone();
+            self.release.spawn(async move {
+                if let Err(error) = arrival::release_wal(context.hosting.server(), &arriving).await {
+                    warn!(%error, "cannot advance the slot of a stream whose tenant is moving here");
+                }
+            });
         }
     }
 

@@ -151,6 +151,21 @@ impl Sent {
     }
 }
 
+/// Records the server's timeline for new slots whose streams continue from another server.
+pub(super) async fn record_current(
+    server: &Server,
+    session: &mut PgConnection,
+    database: &str,
+    slots: &[String],
+) -> Result<(), Error> {
+    let mut connection = Connection::open(server, database).await?;
+    let (system, timeline) = connection.identify().await?;
+    for slot in slots {
+        polling::set_timeline(server, session, slot, &name(&system, timeline)).await?;
+    }
+    Ok(())
+}
+
 fn name(system: &str, timeline: u32) -> String {
     format!("{system}/{timeline}")
 }

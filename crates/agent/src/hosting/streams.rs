@@ -43,8 +43,13 @@ impl Hosting {
     /// are cleaned up. Call this before putting a replaced database back into service, because that database may still
     /// have the publications of a deleted stream.
     pub fn expect_streams_in(&self, database: &str) {
+        self.expect_slot(database, database);
+    }
+
+    /// Makes the isolation check accept a stream's slot and objects, even if the registry has not listed the stream yet.
+    pub(crate) fn expect_slot(&self, slot: &str, database: &str) {
         if let Some(registered) = self.streams().registered.lock().as_mut() {
-            registered.insert(database.to_owned(), database.to_owned());
+            registered.insert(slot.to_owned(), database.to_owned());
         }
     }
 

@@ -49,8 +49,9 @@ use reeve_database::schema::Channel;
 use reeve_database::tenant::TenantSpec;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::v1::{StepKey, step_order};
+use reeve_proto::v1::{MovedStream, StepKey, step_order};
 
+use crate::cdc::arrival::Arrival;
 use crate::credentials::{CredentialSelector, Login};
 use crate::hosting::Hosting;
 
@@ -84,6 +85,11 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The streams of the step's tenant, which is moving to this server.
+    fn arrival<'s>(&'s self, streams: &'s [MovedStream]) -> Arrival<'s> {
+        Arrival { hosting: self.hosting, tenant: &self.tenant.id, streams, progress: self.progress }
+    }
+
     fn login(&self) -> Result<&Login, Error> {
         self.login.ok_or_else(|| Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
     }

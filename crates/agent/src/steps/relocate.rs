@@ -16,10 +16,12 @@ use reeve_domain::TenantId;
 use reeve_host::catalog_edits::RESTORE_SEQUENCE_FUNCTIONS;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::sessions::POLL_INTERVAL;
+use reeve_proto::v1::MovedStream;
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
 use super::{Context, database, hba, roles};
+use crate::cdc::departure::Departure;
 use crate::hosting::{Hosting, MAY_END, disable};
 
 /// How long open transactions get to finish when sessions must reconnect.
@@ -50,8 +52,37 @@ const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN
 /// The schemas on which the agent's account can grant privileges.
 const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
 
-/// Freezes the database. Afterwards no write can commit, except the kinds that `confirm_freeze` detects.
+/// The step `freeze_writes`. Also marks the end of the tenant's changes for its change streams.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
+    let (departure, streams) =
+        (Departure::new(context.hosting.server(), &context.tenant.id), streams(context));
+    // An earlier attempt may have paused the tenant's writes already, so only the first one waits for the sinks.
+    let current = match context.attempt.is_none_or(|(key, _)| key.attempt <= 1) {
+        true => departure.catch_up(streams).await?,
+        false => Vec::new(),
+    };
+    let outcome = refuse_writes(context).await?;
+    departure.mark_end(streams, &current).await?;
+    Ok(departure.report(outcome))
+}
+
+/// The step `confirm_freeze`. Also reports how far the tenant's change streams have got.
+pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
+    let departure = Departure::new(context.hosting.server(), &context.tenant.id);
+    let outcome = check_unchanged(context).await?;
+    departure.mark_positions(streams(context)).await?;
+    Ok(departure.report(outcome))
+}
+
+fn streams<'a>(context: &Context<'a>) -> &'a [MovedStream] {
+    match context.input {
+        Some(Input::FreezeWrites(input) | Input::ConfirmFreeze(input)) => &input.streams,
+        _ => &[],
+    }
+}
+
+/// Freezes the database. Afterwards no write can commit, except the kinds that `confirm_freeze` detects.
+async fn refuse_writes(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
         external.admission().check_movable(tenant).await?;
@@ -89,7 +120,7 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 /// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. A
 /// login could run that statement through a `SECURITY DEFINER` function. So if the tenant has such a function, this
 /// step locks out the tenant's logins. They can connect again after the switch to the target, or after `unfreeze`.
-pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
+async fn check_unchanged(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
         return external.admission().confirm_freeze(tenant).await;

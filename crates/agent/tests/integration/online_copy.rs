@@ -62,6 +62,7 @@ async fn writing_to_a_copy_needs_a_certificate_and_finishing_it_fills_materializ
         database: name.clone(),
         verifier: verifier(&password),
         start_lsn: 7,
+        streams: Vec::new(),
     });
     step(&case, "admit_changes", &admit).await.unwrap();
 
@@ -99,6 +100,7 @@ async fn writing_to_a_copy_needs_a_certificate_and_finishing_it_fills_materializ
     let finish = Input::FinishCopy(FinishCopy {
         database: name.clone(),
         keep_as: format!("{tenant}_old_0123456789abcdef"),
+        streams: Vec::new(),
     });
     for (rows, succeeds) in [("(5), (5)", false), ("(5)", true)] {
         step(&case, "admit_changes", &admit).await.unwrap();

@@ -12,6 +12,7 @@ use sqlx::PgConnection;
 use zeroize::Zeroizing;
 
 use super::bad_order;
+use crate::cdc::slots;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, ours, quoted};
 use crate::provision::{self, READY, database_settings};
@@ -69,6 +70,8 @@ impl<'a> SideDatabase<'a> {
     /// Drops the database if it exists, even if sessions are connected.
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
+        // A slot that is in use would block the drop. A move creates the slots of change streams in its copy.
+        slots::drop_all(self.server, Some(self.name)).await?;
         provision::drop_by_name(self.server, self.name).await?;
         self.server.execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")]).await
     }

@@ -36,6 +36,8 @@ pub struct EventId {
 #[derive(Clone, Debug)]
 pub struct Origin {
     id_prefix: String,
+    /// Added to each LSN that an event shows, so that LSNs keep rising after the tenant has moved to another server.
+    lsn_offset: u64,
     /// JSON text: the event's shared members, followed by the first members of `source`.
     fields: String,
 }
@@ -108,11 +110,15 @@ pub struct RowWriter {
 impl Origin {
     pub fn new(order: &StreamOrder, database: &str) -> Origin {
         let (id, slug) = (json!(order.tenant_id), json!(order.tenant_slug));
+        let generation = match order.event_generation {
+            0 => order.generation,
+            earlier => earlier,
+        };
         Origin {
-            id_prefix: format!("{}-{:08}", order.stream_id, order.generation),
+            id_prefix: format!("{}-{generation:08}", order.stream_id),
+            lsn_offset: order.lsn_offset,
             fields: format!(
-                r#""tenant":{slug},"tenant_id":{id},"generation":{},"source":{{"version":"{}","connector":"postgresql","name":{},"db":{}"#,
-                order.generation,
+                r#""tenant":{slug},"tenant_id":{id},"generation":{generation},"source":{{"version":"{}","connector":"postgresql","name":{},"db":{}"#,
                 env!("CARGO_PKG_VERSION"),
                 json!(order.stream_id),
                 json!(database),
@@ -122,17 +128,18 @@ impl Origin {
 
     /// Formats an event's ID. The IDs of one stream sort in the order of its events.
     pub fn id(&self, id: EventId) -> String {
-        format!("{}-{:016x}-{:012x}", self.id_prefix, id.lsn, id.number)
+        format!("{}-{:016x}-{:012x}", self.id_prefix, id.lsn + self.lsn_offset, id.number)
     }
 
     /// The shared fields of a transaction's events or, if `xid` is `None`, of a snapshot's events.
     pub fn commit(&self, lsn: u64, time: i64, xid: Option<u32>) -> Commit {
+        let shown = lsn + self.lsn_offset;
         Commit {
             lsn,
             time,
-            head: format!("{ID_MEMBER}{}-{lsn:016x}-", self.id_prefix),
+            head: format!("{ID_MEMBER}{}-{shown:016x}-", self.id_prefix),
             fields: format!(
-                r#"","ts_ms":{},{},"ts_ms":{},"snapshot":"{}","txId":{},"lsn":{lsn},"#,
+                r#"","ts_ms":{},{},"ts_ms":{},"snapshot":"{}","txId":{},"lsn":{shown},"#,
                 now() / 1_000,
                 self.fields,
                 time / 1_000,
@@ -349,4 +356,28 @@ impl RowWriter {
 pub struct Payload {
     pub body: Bytes,
     pub events: Vec<(EventId, Range<usize>)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_move_events_keep_their_generation_and_show_a_shifted_lsn() {
+        let order = StreamOrder {
+            stream_id: "cdc_1".into(),
+            generation: 5,
+            event_generation: 2,
+            lsn_offset: 0x1000,
+            ..StreamOrder::default()
+        };
+        let (origin, mut batch) = (Origin::new(&order, "t_1"), Batch::default());
+        batch.announce(&origin.commit(0x20, 0, Some(9)), 3, "schema_change", &Value::Null);
+        let payload = batch.into_payload();
+        let events: Vec<Value> = serde_json::from_slice(&payload.body).unwrap();
+        let id = "cdc_1-00000002-0000000000001020-000000000003";
+        let found = json!([events[0]["id"], events[0]["generation"], events[0]["source"]["lsn"]]);
+        assert_eq!(found, json!([id, 2, 0x1020]));
+        assert_eq!(origin.id(payload.events[0].0), id);
+    }
 }

@@ -58,7 +58,9 @@ impl Registered {
             _ if is_of_move(name) => tenant_of(database).is_some(),
             Some(streams) => {
                 let name = name.strip_suffix(RESEND_SUFFIX).unwrap_or(name);
-                streams.get(name).is_some_and(|own| own == database)
+                // A move creates a stream's slot while the tenant's new database still has another name.
+                let is_copy_of = |own: &str| tenant_of(database).is_some_and(|tenant| tenant.as_str() == own);
+                streams.get(name).is_some_and(|own| own == database || is_copy_of(own))
             }
             None => name.starts_with(PREFIX),
         })

@@ -68,6 +68,12 @@ pub trait Switch: Send {
     /// opens no further session while the source is closed.
     fn close(&mut self, own_pids: &[i32]) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// Runs last while the source is closed: lets the source's change streams send their remaining changes. If the
+    /// attempt must be called off, returns what it waited for.
+    fn drain(&mut self) -> impl Future<Output = Result<Option<String>, Error>> + Send {
+        std::future::ready(Ok(None))
+    }
+
     /// Undoes `close`. Safe to repeat.
     fn reopen(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 
@@ -322,6 +328,11 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         }
         self.now_waits_for("the copy of sequences, unlogged tables, materialized views and large objects");
         self.remainder.copy(self.stream.applier()).await?;
+        self.now_waits_for("the last change events");
+        if let Some(stream) = self.monitor.reporter.switch.drain().await? {
+            self.doing = stream;
+            return Ok(false);
+        }
         Ok(true)
     }
 

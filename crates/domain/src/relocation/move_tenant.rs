@@ -26,6 +26,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::stream::cdc::handover::Handover;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
@@ -61,6 +62,8 @@ pub struct Move {
     /// Set if the move was started with `Start::options`, even if the move is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub online: Option<Box<Online>>,
+    #[serde(default, skip_serializing_if = "Handover::is_empty")]
+    pub handover: Handover,
 }
 
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
@@ -72,6 +75,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
         accept_differences: order.accept_differences,
         online: None,
+        handover: Handover::default(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     if let Some(options) = order.options {
@@ -345,13 +349,19 @@ impl Workflow for Move {
         result: Option<StepResult>,
     ) -> Result<(), Refusal> {
         let tenant = &operation.tenant;
+        if let (Some((step, Direction::Forward)), Some(StepResult::StreamsMarked(marks))) =
+            (operation.open_step(), &result)
+        {
+            self.handover.record(step.goal, marks);
+        }
         let result = match operation.is_online_move() {
             true => self.online_step_done(state, at, operation, result).map(|()| None)?,
             false => result,
         };
         if operation.is_running(Goal::SwitchGroup) {
             window::depart(state, at, tenant, &self.from);
-            state.set_placement(tenant, at, &self.to)
+            self.handover.switch(state, at, tenant, (&self.from, &self.to));
+            state.place(tenant, at, &self.to)
         } else if operation.is_running(Goal::RetireDatabase) {
             let schema = state.tenant(tenant)?.schema.clone();
             let kept = KeptDatabase {
@@ -369,6 +379,13 @@ impl Workflow for Move {
             Ok(())
         } else {
             self.take.step_done(state, at, operation, result)
+        }
+    }
+
+    fn warnings(&self, state: &State, operation: &Operation) -> Vec<String> {
+        match operation.is_running(Goal::SwitchGroup) {
+            true => self.handover.warnings(state, &operation.tenant, (&self.from, &self.to)),
+            false => Vec::new(),
         }
     }
 

@@ -43,9 +43,11 @@ const CLOSED_MAX: Duration = Duration::from_secs(10);
 /// Returns an LSN that is higher than that of any commit so far, even an unflushed commit. The statement itself
 /// commits, so the WAL is flushed up to this LSN.
 const NOW: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
+/// Leaves out the slots in a move's copy of a database, because no stream reads them yet.
 const SLOTS: &str = "SELECT slot_name::text, datoid::int8, (confirmed_flush_lsn - '0/0')::int8 \
     FROM pg_replication_slots \
-    WHERE starts_with(slot_name, $1) AND NOT temporary AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost'";
+    WHERE starts_with(slot_name, $1) AND NOT temporary AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost' \
+        AND database !~ '_new_[0-9a-f]{16}$'";
 const TIMELINE: &str = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8";
 const RECORD: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1";
 const SLOTLESS_DATABASE: &str = "SELECT datname::text FROM pg_database WHERE oid::int8 = $2 \

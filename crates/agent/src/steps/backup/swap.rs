@@ -16,6 +16,8 @@ use crate::hosting::{Hosting, MAY_END};
 use crate::steps::{Context, database};
 
 const TERMINATE_EVERY: Duration = Duration::from_millis(10);
+/// How long an offline move waits for the slot of a change stream. Another move's load can delay the slot for minutes.
+const SLOT_WAIT: Duration = Duration::from_secs(300);
 
 pub(in crate::steps) async fn swap(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
@@ -25,7 +27,7 @@ pub(in crate::steps) async fn swap(context: &Context<'_>, order: &SwapDatabase) 
     {
         external.admission().note_swapped(tenant, oid).await?;
     }
-    Ok(outcome)
+    context.arrival(&order.streams).prepare(SLOT_WAIT, outcome).await
 }
 
 async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {

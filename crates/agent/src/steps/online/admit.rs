@@ -1,5 +1,6 @@
 //! The step `admit_changes`: creates a temporary login on the target of a move. The source's agent uses this login to
-//! apply the tenant's ongoing changes to the target's copy of the database.
+//! apply the tenant's ongoing changes to the target's copy of the database. The step also creates the slots of the
+//! tenant's change streams.
 
 use reeve_database::Error;
 use reeve_database::backup::bad_order;
@@ -16,6 +17,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let side = SideDatabase::new(context.hosting.server(), &context.tenant.id, &order.database)?;
     login::create(&side, &order.verifier, order.start_lsn, Route::Network).await?;
+    context.arrival(&order.streams).create_slots(&order.database, None).await?;
     Ok(Outcome::Done(Proof::of(format!(
         "the login {} can write to the copy, and is not a superuser",
         order.database

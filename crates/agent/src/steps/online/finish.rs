@@ -1,6 +1,8 @@
 //! The step `finish_copy`: turns the completed copy into the tenant's database. The tenant's writes are paused during
 //! this step.
 
+use std::time::Duration;
+
 use reeve_database::backup::bad_order;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::online::{finish, login};
@@ -12,6 +14,9 @@ use reeve_proto::v1::step_order::Input;
 
 use crate::steps::Context;
 use crate::steps::backup::swap;
+
+/// How long to wait for the slot of a change stream that `admit_changes` did not create.
+const SLOT_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::FinishCopy(order)) = context.input else {
@@ -25,8 +30,13 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         None => finish::prepare(&side, edits, context.progress).await?,
     };
     failpoint::at("finish_copy", false, Failpoint::Midway).await;
-    let renames = SwapDatabase { database: order.database.clone(), keep_as: order.keep_as.clone() };
+    let renames = SwapDatabase {
+        database: order.database.clone(),
+        keep_as: order.keep_as.clone(),
+        streams: Vec::new(),
+    };
     let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = swap::swap(context, &renames).await?;
     login::remove(&side).await?;
-    Ok(Outcome::Done(proof.with_warnings(&warnings)))
+    let outcome = Outcome::Done(proof.with_warnings(&warnings));
+    context.arrival(&order.streams).prepare(SLOT_WAIT, outcome).await
 }

@@ -36,6 +36,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::password;
+use crate::cdc::departure::Departure;
 use crate::steps::Context;
 
 const STEP: &str = "follow_changes";
@@ -64,11 +65,13 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
         context.progress.keep_alive();
         sleep(SYNC_EVERY).await;
     }
+    let departure = Departure::new(context.hosting.server(), &context.tenant.id);
     let lines = tokio::select! {
-        lines = follow_target(context, order, &services.transfer.tls, &registry) => lines?,
+        lines = follow_target(context, order, &services.transfer.tls, &registry, &departure) => lines?,
+        never = departure.watch() => match never {},
         never = registry.keep_syncing() => match never {},
     };
-    Ok(Outcome::Done(Proof { lines, ..Proof::default() }))
+    Ok(departure.report(Outcome::Done(Proof { lines, ..Proof::default() })))
 }
 
 /// Undoes the step. The executor has already stopped the forward attempt.
@@ -84,9 +87,10 @@ async fn follow_target(
     order: &FollowChanges,
     tls: &TlsFiles,
     registry: &Registry<'_>,
+    departure: &Departure<'_>,
 ) -> Result<Vec<String>, Error> {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
-    let mut switch = MoveSwitch { context, registry };
+    let mut switch = MoveSwitch { context, registry, departure };
     loop {
         switch.reopen().await?;
         switch.hold(false).await?;
@@ -234,16 +238,20 @@ fn unreachable(why: &str) -> Error {
 struct MoveSwitch<'a> {
     context: &'a Context<'a>,
     registry: &'a Registry<'a>,
+    departure: &'a Departure<'a>,
 }
 
 impl Switch for MoveSwitch<'_> {
     async fn permission(&mut self) -> Result<Permission, Error> {
         Ok(match self.registry.latest()? {
-            Some(answer) => Permission {
-                may_switch: answer.may_switch,
-                force: answer.force,
-                waiting_for: answer.waiting_for,
-            },
+            Some(answer) => {
+                let stream = self.departure.obstacle(&answer.streams, answer.force);
+                Permission {
+                    may_switch: answer.may_switch && stream.is_none(),
+                    force: answer.force,
+                    waiting_for: stream.unwrap_or(answer.waiting_for),
+                }
+            }
             None => {
                 Permission { waiting_for: "an answer from the registry".to_owned(), ..Permission::default() }
             }
@@ -266,6 +274,10 @@ impl Switch for MoveSwitch<'_> {
         self.context.hosting.close_for_move(&self.context.tenant.id).await?;
         failpoint::at(STEP, false, Failpoint::Closed).await;
         Ok(())
+    }
+
+    async fn drain(&mut self) -> Result<Option<String>, Error> {
+        self.departure.drain().await
     }
 
     async fn reopen(&mut self) -> Result<(), Error> {

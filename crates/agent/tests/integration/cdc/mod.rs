@@ -110,6 +110,7 @@ impl Rig {
         let response = SyncStreamsResponse {
             streams: self.is_ordered.then(|| self.order.clone()).into_iter().collect(),
             allowed_hosts: vec!["loopback".into()],
+            arriving: Vec::new(),
         };
         self.runner.apply(response).await;
         report

@@ -7,6 +7,7 @@ use crate::backup::{self, BackupRef};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::frozen_text::WARNING;
 use crate::machine::operation::{
     Executor, Goal, Kind, Lock, Operation, SchedulingOptions, Step, executor, queue,
 };
@@ -14,6 +15,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation;
 use crate::schema::migration;
+use crate::stream::cdc::handover;
 use crate::tenant::erasure;
 use crate::values::Slug;
 
@@ -62,6 +64,8 @@ pub enum StepResult {
     StatementsCleared,
     /// An import's source was closed this many milliseconds ago.
     SourceClosed(u32),
+    /// Positions of the change streams of a moving tenant.
+    StreamsMarked(Vec<handover::Mark>),
 }
 
 /// How an operation goes on after a step has succeeded.
@@ -125,6 +129,11 @@ pub(crate) trait Workflow {
         _result: Option<StepResult>,
     ) -> Result<(), Refusal> {
         Ok(())
+    }
+
+    /// Warnings to record for the current step. Called just before `step_done`.
+    fn warnings(&self, _state: &State, _operation: &Operation) -> Vec<String> {
+        Vec::new()
     }
 
     /// Called after `step_done` for a forward step. Here `operation.task` is set.
@@ -295,6 +304,10 @@ pub(super) fn step_done(
     let Some(mut task) = operation.task.take() else {
         return Ok(());
     };
+    let warnings = task.workflow().warnings(state, operation);
+    if let Some(step) = operation.steps.get_mut(operation.cursor) {
+        step.proof.extend(warnings.iter().map(|warning| format!("{WARNING}{warning}")));
+    }
     let done = task.workflow_mut().step_done(state, at, operation, result);
     operation.task = Some(task);
     done

@@ -521,8 +521,14 @@ impl State {
     /// Records that a tenant's database was swapped or moved. Places the tenant on `group` and increments its
     /// placement number.
     pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
+        let has_moved = self.tenant(id)?.placement.group != *group;
+        crate::stream::cdc::database_replaced(self, id, has_moved);
+        self.place(id, at, group)
+    }
+
+    /// Like [`State::set_placement`], but leaves the tenant's change streams to the caller.
+    pub(crate) fn place(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
         let before = self.tenant(id)?.placement.group.clone();
-        crate::stream::cdc::database_replaced(self, id, before != *group);
         if before != *group {
             location_history::record(self, id, &before);
         }

@@ -7,6 +7,7 @@
 
 pub mod command;
 pub mod edit;
+pub mod handover;
 pub mod last_event;
 pub mod readiness;
 pub mod report;
@@ -47,6 +48,8 @@ const TABLES_MAX_0_2: usize = 200;
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 /// The prefix of a stream's resource name in audit records.
 pub const RESOURCE_PREFIX: &str = "cdc/";
+/// The reason for a gap after a move.
+const MOVED: &str = "the tenant moved to another group";
 
 /// All streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,9 +141,10 @@ pub struct Stream {
     pub paused: bool,
     /// Whether an agent has confirmed that the stream's tables can be streamed.
     pub accepted: bool,
-    /// Starts at 1, and increases whenever the stream must start over with a new snapshot of the tenant's rows.
+    /// Starts at 1, and increases whenever the stream needs a new replication slot: for a new snapshot of the
+    /// tenant's rows, or after a move.
     pub generation: u64,
-    /// Why this generation began. Empty for the first generation.
+    /// Why the last snapshot was needed. Empty for the first one.
     pub gap: String,
     /// `None` until the sink has stored this generation's snapshot.
     pub position: Option<Position>,
@@ -154,6 +158,9 @@ pub struct Stream {
     /// The number of the last proposed edit that the stream's agent has checked. Not serialized while 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub checked: u64,
+    /// Set if the stream has continued through a move since its last snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continued: Option<handover::Continued>,
 }
 
 /// The point in the WAL up to which the sink has stored all changes.
@@ -302,13 +309,19 @@ impl Stream {
             position_time: Stamp::default(),
             outdated_by: 0,
             checked: 0,
+            continued: None,
         }
+    }
+
+    /// The generation that events carry and users see. It rises only with a gap.
+    pub fn event_generation(&self) -> u64 {
+        self.continued.map_or(self.generation, |continued| continued.generation)
     }
 
     fn begin_generation(&mut self, why: &str) {
         self.generation = self.generation.saturating_add(1);
         self.gap = why.to_owned();
-        self.position = None;
+        (self.position, self.continued) = (None, None);
         // The new snapshot replaces all rows that were sent under earlier rules.
         self.outdated_by = 0;
     }
@@ -398,7 +411,7 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
         |stream| match has_moved {
             true => {
                 stream.arrived = revision;
-                stream.begin_generation("the tenant moved to another group");
+                stream.begin_generation(MOVED);
             }
             false => stream.begin_generation("the tenant's database was restored"),
         },

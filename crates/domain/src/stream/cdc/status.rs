@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::report::{Observations, Observed};
-use super::{Definition, PER_GROUP_MAX, Sink, Stream};
+use super::{Definition, PER_GROUP_MAX, Sink, Stream, handover};
 use crate::group::external::features::{self, Feature};
 use crate::group::{Group, MemberStatus};
 use crate::ids::Stamp;
@@ -143,7 +143,7 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
         return Some(Hold::Stopped(why));
     }
     let primary = view.group.primary_member();
-    let capability = view.definition.capability();
+    let capability = view.stream.continued.map_or(view.definition.capability(), |_| handover::CAPABILITY);
     if let Some(old) = primary.filter(|member| !member.facts.steps.contains(capability)) {
         return Some(Hold::Stopped(format!("agent {} cannot run this stream; upgrade it", old.name)));
     }

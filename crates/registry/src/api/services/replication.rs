@@ -78,8 +78,9 @@ pub(crate) async fn sync(
     topology.has_streams = reeve_domain::stream::cdc::has_streams(&state, &group.name, true);
     let has_last_events =
         reeve_domain::stream::cdc::last_event::ordered(&state, group, controllers::now(&state)).count() > 0;
+    let has_arriving = !reeve_domain::stream::cdc::handover::arriving(&state, &group.name).is_empty();
     topology.has_new_streams =
-        has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
+        has_last_events || has_arriving || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
     // A standby that does not meet an encryption requirement must not receive data. Leave it out of the list of
     // peers, because a member accepts replication connections only from the peers in its list.

@@ -16,7 +16,8 @@ use crate::wait::WaitArgs;
 pub struct Switch {
     /// The tenant's id or slug
     tenant: String,
-    /// End the transactions that outlast the move's --transaction-wait; they are rolled back
+    /// End the transactions that outlast the move's --transaction-wait; they are rolled back. A change stream that is
+    /// behind gets a gap
     #[arg(long)]
     force: bool,
     #[command(flatten)]

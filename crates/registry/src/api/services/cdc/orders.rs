@@ -80,6 +80,8 @@ fn without_rules(authority: &Authority, view: &View<'_>, now: Stamp) -> Result<v
         tenant_slug: view.tenant.slug.to_string(),
         mask_key: secrets.mask_key(&stream.tenant),
         generation: stream.generation,
+        event_generation: stream.continued.map_or(0, |continued| continued.generation),
+        lsn_offset: stream.continued.map_or(0, |continued| continued.lsn_offset),
         gap: stream.gap.clone(),
         position: stream.position.map_or(0, |position| position.lsn),
         paused: view.hold.is_some(),

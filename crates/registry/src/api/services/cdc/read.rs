@@ -136,7 +136,7 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
         },
         state: wire_state(status.phase).into(),
         detail: status.detail.clone(),
-        generation: stream.generation,
+        generation: stream.event_generation(),
         position: position.map(|position| Lsn(position.lsn).to_string()).unwrap_or_default(),
         lag_bytes: status.with_lag().map(|seen| seen.lag_bytes),
         lag_seconds: status.with_lag().map(|seen| seen.lag_seconds),

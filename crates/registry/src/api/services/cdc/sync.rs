@@ -62,6 +62,7 @@ pub(crate) async fn sync(
     Ok(v1::SyncStreamsResponse {
         streams: orders::of_group(&ctx.node.authority, &state, group, &wire.reports, now)?,
         allowed_hosts: state.allowed_hosts.rules(),
+        arriving: convert::handover::arriving(&state, &group.name),
     })
 }
 

@@ -1,0 +1,189 @@
+//! Decides whether a stream continues without a gap when its tenant moves to another group.
+//!
+//! ```text
+//! source: refuse writes ─► mark the end of the changes ─► the sink has stored them ─┐
+//! target: create a slot ─► publish the tables ─► mark the start ────────────────────┴─► switch
+//! ```
+//! A stream that continues begins a new generation, because it has a new slot and new positions. Its events keep the
+//! generation of their snapshot, and an offset keeps their LSNs rising. The sink therefore notices nothing.
+
+use serde::{Deserialize, Serialize};
+
+use super::status::{self, View};
+use super::{Position, Stream};
+use crate::cluster::version::RELEASE_0_4;
+use crate::group::Group;
+use crate::ids::{Stamp, StreamId, TenantId};
+use crate::machine::operation::{Goal, Operation, Task};
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// The capability that an agent reports if it can hand streams over, and continue them.
+pub const CAPABILITY: &str = "cdc_move";
+/// How far the LSNs of events jump in a move. Until the source's agent learns of the switch, it may still send a table
+/// again. The IDs of those events must sort before the IDs of the target's events.
+const LSN_MARGIN: u64 = 1 << 40;
+
+/// A position that an agent has reported for a stream. See `StreamMark` in `cdc.proto`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Mark {
+    pub stream: StreamId,
+    pub generation: u64,
+    pub edit: u64,
+    pub lsn: u64,
+    pub tables_hash: u64,
+}
+
+/// What the agents have reported about the streams of a moving tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Handover {
+    /// The end of the tenant's changes on the source.
+    ends: Vec<Mark>,
+    /// How far each sink has stored the source's changes.
+    sent: Vec<Mark>,
+    /// Where each stream starts on the target.
+    starts: Vec<Mark>,
+}
+
+/// How the events of a stream are numbered after a move without a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Continued {
+    /// The generation of the last snapshot.
+    pub generation: u64,
+    pub lsn_offset: u64,
+}
+
+/// The streams that a move tries to continue on its target. Empty if the operation is not a move.
+pub fn candidates<'a>(state: &'a State, operation: &Operation) -> Vec<View<'a>> {
+    let Some(Task::Move(task)) = operation.task.as_deref() else {
+        return Vec::new();
+    };
+    if !is_supported(state, &task.from, &task.to) {
+        return Vec::new();
+    }
+    let mut views = status::views(state, Some(&task.from));
+    // The move waits for a stream that a user has paused. It must not wait for a suspended tenant to be resumed.
+    views.retain(|view| {
+        view.stream.tenant == operation.tenant
+            && view.stream.accepted
+            && view.is_ordered()
+            && status::paused_by(state, view.tenant).is_none()
+    });
+    views
+}
+
+/// The streams for which a move may have created a slot in `group`.
+pub fn arriving<'a>(state: &'a State, group: &Name) -> Vec<&'a Stream> {
+    let is_arriving = |stream: &&Stream| {
+        let Some(Task::Move(task)) = state.holder(&stream.tenant).and_then(|holder| holder.task.as_deref())
+        else {
+            return false;
+        };
+        task.to == *group
+            && state.tenant(&stream.tenant).is_ok_and(|tenant| tenant.placement.group == task.from)
+            && is_supported(state, &task.from, &task.to)
+    };
+    state.cdc.streams.values().filter(is_arriving).collect()
+}
+
+/// Whether all agents of both groups support the handover. A failover may make any of them a primary.
+fn is_supported(state: &State, from: &Name, to: &Name) -> bool {
+    let is_able = |group: &Group| status::old_agent(group, CAPABILITY).is_none();
+    state.cluster.version >= RELEASE_0_4
+        && [from, to].into_iter().all(|name| state.group(name).is_ok_and(is_able))
+}
+
+impl Handover {
+    pub fn is_empty(&self) -> bool {
+        *self == Handover::default()
+    }
+
+    /// Whether the source has marked the end of this stream's changes.
+    pub fn has_end(&self, stream: &Stream) -> bool {
+        find(&self.ends, stream).is_some()
+    }
+
+    /// Records the result of a step.
+    pub(crate) fn record(&mut self, goal: Goal, marks: &[Mark]) {
+        match goal {
+            Goal::FreezeWrites => self.ends = marks.to_vec(),
+            Goal::ConfirmFreeze => self.sent = marks.to_vec(),
+            Goal::FollowChanges => (self.ends, self.sent) = (marks.to_vec(), marks.to_vec()),
+            Goal::SwapDatabase | Goal::FinishCopy => self.starts = marks.to_vec(),
+            _ => {}
+        }
+    }
+
+    /// A warning for each stream that would have a gap if the tenant switched now.
+    pub(crate) fn warnings(
+        &self,
+        state: &State,
+        tenant: &TenantId,
+        (from, to): (&Name, &Name),
+    ) -> Vec<String> {
+        let warning = |stream: &Stream| {
+            let why = match is_supported(state, from, to) {
+                true => self.check(state, stream).err()?,
+                false => "an agent of one of the two groups is too old to continue it",
+            };
+            Some(format!("change stream {} has a gap, and sends a new snapshot: {why}", stream.id))
+        };
+        let streams = state.cdc.streams.values();
+        let own = streams.filter(|stream| stream.tenant == *tenant && state.cluster.version >= RELEASE_0_4);
+        own.filter_map(warning).collect()
+    }
+
+    /// Begins the next generation of each of the tenant's streams, with or without a gap.
+    pub(crate) fn switch(&self, state: &mut State, at: Stamp, tenant: &TenantId, (from, to): (&Name, &Name)) {
+        let (is_supported, arrived) = (is_supported(state, from, to), state.revision.next());
+        let epoch = state.group(to).map(|group| group.epoch).unwrap_or_default();
+        let own = state.cdc.streams.values().filter(|stream| stream.tenant == *tenant);
+        for mut stream in own.cloned().collect::<Vec<_>>() {
+            match self.check(state, &stream) {
+                Ok((end, start)) if is_supported => {
+                    let last = end.lsn.saturating_add(stream.continued.map_or(0, |known| known.lsn_offset));
+                    stream.continued = Some(Continued {
+                        generation: stream.event_generation(),
+                        lsn_offset: last.saturating_add(LSN_MARGIN).saturating_sub(start.lsn),
+                    });
+                    stream.generation = stream.generation.saturating_add(1);
+                    (stream.position, stream.position_time) = (Some(Position { lsn: start.lsn, epoch }), at);
+                }
+                _ => {
+                    // Skip the next generation. The target may have a slot for it, which the agent would mistake for
+                    // the slot of an interrupted snapshot.
+                    stream.generation = stream.generation.saturating_add(u64::from(is_supported));
+                    stream.begin_generation(super::MOVED);
+                }
+            }
+            stream.arrived = arrived;
+            state.cdc.streams.insert(stream.id.clone(), stream);
+        }
+        super::edit::prune(&mut state.cdc);
+    }
+
+    /// Returns the stream's end on the source and its start on the target, or the reason why it cannot continue. The
+    /// reasons are stored in the operation.
+    fn check(&self, state: &State, stream: &Stream) -> Result<(&Mark, &Mark), &'static str> {
+        let is_sent = |end: &&Mark| find(&self.sent, stream).is_some_and(|sent| sent.lsn >= end.lsn);
+        // A slot can be past the end although the sink lacks its snapshot.
+        let end = find(&self.ends, stream).filter(is_sent).filter(|_| stream.position.is_some());
+        let end = end.ok_or("its sink had not stored all changes of the source")?;
+        let start = find(&self.starts, stream).ok_or("the target could not create its replication slot")?;
+        let edit = state.cdc.definitions.get(&stream.definition).map(|known| known.edits.in_force);
+        if edit != Some(end.edit) || edit != Some(start.edit) {
+            return Err("it was edited during the switch");
+        }
+        match end.tables_hash == start.tables_hash {
+            true => Ok((end, start)),
+            false => Err("the target cannot stream the same tables as the source"),
+        }
+    }
+}
+
+fn find<'a>(marks: &'a [Mark], stream: &Stream) -> Option<&'a Mark> {
+    marks.iter().find(|mark| mark.stream == stream.id && mark.generation == stream.generation)
+}

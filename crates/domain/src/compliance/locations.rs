@@ -85,6 +85,11 @@ fn besides_database(state: &State, tenant: &TenantId, now: Stamp) -> Vec<Locatio
         let detail = format!("database {}, kept until {}", kept.name, kept.until.rfc3339());
         all.extend(on_group(state, &kept.group, Some("replaced database"), &detail));
     }
+    let leftovers = state.backups.get(tenant).into_iter().flat_map(|catalog| &catalog.leftovers);
+    for left in leftovers.filter(|left| left.has_rows) {
+        let detail = format!("left by {}, until the group is up and not fenced", left.operation);
+        all.extend(on_group(state, &left.group, Some("copy of an undone move"), &detail));
+    }
     let holders = location_history::holders(state, tenant);
     for visit in location_history::of(state, tenant, now) {
         if !holders.contains(&visit.group) && now < visit.lingers_until() {

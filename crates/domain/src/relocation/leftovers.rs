@@ -17,7 +17,7 @@ use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Status, Step, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, location_history};
 use crate::values::Name;
 
 /// How long a step waits for a target that is down but not fenced. This is enough for a restart or a failover.
@@ -34,6 +34,8 @@ pub struct Leftover {
     /// Whether the move had begun `create_database`. If not, a database with the tenant's name is not the move's, and
     /// must not be dropped.
     pub has_database: bool,
+    /// Whether the move had begun `load_database`.
+    pub has_rows: bool,
 }
 
 /// The task that removes a leftover.
@@ -46,6 +48,14 @@ pub struct Removal {
 /// A tenant's leftovers, at most one for each group. The tenant may have been deleted.
 pub fn of<'a>(state: &'a State, tenant: &TenantId) -> &'a [Leftover] {
     state.backups.get(tenant).map_or(&[], |catalog| catalog.leftovers.as_slice())
+}
+
+/// A tenant's leftovers that may hold its rows.
+pub(crate) fn with_rows<'a>(
+    state: &'a State,
+    tenant: &TenantId,
+) -> impl Iterator<Item = &'a Leftover> + use<'a> {
+    of(state, tenant).iter().filter(|leftover| leftover.has_rows)
 }
 
 /// Whether a group has a leftover of this tenant.
@@ -90,11 +100,13 @@ fn runs_on(step: &Step, group: &Name) -> bool {
 
 /// Records that a move leaves its work on `target`. Returns the warning for the operator.
 pub(crate) fn record(state: &mut State, at: Stamp, operation: &Operation, target: &Name) -> String {
+    let has_begun = |goal| operation.step(goal).is_some_and(|step| step.attempt > 0);
     let leftover = Leftover {
         group: target.clone(),
         operation: operation.id.clone(),
         since: at,
-        has_database: operation.step(Goal::CreateDatabase).is_some_and(|step| step.attempt > 0),
+        has_database: has_begun(Goal::CreateDatabase),
+        has_rows: has_begun(Goal::LoadDatabase),
     };
     backup::edit(state, &operation.tenant, |catalog| catalog.leftovers.push(leftover));
     format!(
@@ -114,6 +126,9 @@ pub(crate) fn covers(state: &State, operation: &Operation, step: &Step) -> bool 
 pub(crate) fn forget_all(state: &mut State) {
     let known = state.backups.keys().filter(|tenant| !of(state, tenant).is_empty());
     for tenant in known.cloned().collect::<Vec<_>>() {
+        for leftover in with_rows(state, &tenant).cloned().collect::<Vec<_>>() {
+            location_history::record(state, &tenant, &leftover.group);
+        }
         backup::edit(state, &tenant, |catalog| catalog.leftovers.clear());
     }
 }
@@ -171,6 +186,9 @@ impl Workflow for Removal {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        if self.leftover.has_rows {
+            location_history::record(state, &operation.tenant, &self.leftover.group);
+        }
         backup::edit(state, &operation.tenant, |catalog| {
             catalog.expiry_failure = catalog.failure_of(operation, at);
             if operation.status == Status::Done {

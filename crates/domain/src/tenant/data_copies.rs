@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backup::{policy, wal_archive};
 use crate::machine::state::State;
+use crate::relocation::leftovers;
 use crate::tenant::{Tenant, location_history};
 use crate::values::Name;
 
@@ -26,6 +27,9 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
     let catalog = state.backups.get(&tenant.id);
     for kept in catalog.iter().flat_map(|catalog| &catalog.kept) {
         add_group(&kept.group, &format!("the kept database {}", kept.name));
+    }
+    for left in leftovers::with_rows(state, &tenant.id) {
+        add_group(&left.group, "the copy of an undone move");
     }
     let visits = location_history::of(state, &tenant.id, state.clock);
     let holders = location_history::holders(state, &tenant.id);

@@ -17,6 +17,7 @@ use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::{Executor, Goal, Operation, Status, Step, StepAssignee, Task};
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::relocation::leftovers;
+use crate::relocation::leftovers;
 use crate::values::Name;
 
 /// How long a group is assumed to keep rows after their database was dropped. The rows are still in its local WAL, and
@@ -100,11 +101,12 @@ pub fn of(state: &State, tenant: &TenantId, now: Stamp) -> Vec<Visit> {
     visits
 }
 
-/// The groups that have the tenant's database, or a replaced database that is still kept.
+/// The groups that have the tenant's database, a replaced database that is still kept, or an undone move's copy.
 pub fn holders<'a>(state: &'a State, tenant: &TenantId) -> BTreeSet<&'a Name> {
     let kept = state.backups.get(tenant).into_iter().flat_map(|catalog| &catalog.kept);
     let placed = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
-    kept.map(|kept| &kept.group).chain(placed).collect()
+    let left = leftovers::with_rows(state, tenant).map(|left| &left.group);
+    kept.map(|kept| &kept.group).chain(left).chain(placed).collect()
 }
 
 /// Whether the cluster version allows the record. Before that, the backup catalog is the only source.

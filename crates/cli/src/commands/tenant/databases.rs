@@ -93,6 +93,25 @@ impl Selection {
         self.choose_from(listed.unwrap_or_default(), on_server)
     }
 
+    /// Like [`Selection::choose`], but begins with the databases in `names`, and needs no flag. `slug` and `domains`
+    /// are for a single name.
+    pub fn choose_named(
+        &self,
+        names: &[String],
+        slug: Option<&str>,
+        domains: &[String],
+        on_server: &[String],
+    ) -> Result<Vec<Chosen>, Failure> {
+        let row = |name: &String| Listed {
+            database: name.clone(),
+            slug: slug.unwrap_or_default().to_owned(),
+            name: String::new(),
+            domain: domains.join(","),
+        };
+        let listed = self.list.as_deref().map(read).transpose()?;
+        self.choose_from(names.iter().map(row).chain(listed.unwrap_or_default()).collect(), on_server)
+    }
+
     fn choose_from(&self, mut rows: Vec<Listed>, on_server: &[String]) -> Result<Vec<Chosen>, Failure> {
         rows.retain(|row| !self.excludes(&row.database));
         let missing = rows.iter().filter(|row| !on_server.contains(&row.database));

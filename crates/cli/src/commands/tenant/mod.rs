@@ -1,6 +1,7 @@
 //! `reeve tenant`: creates, lists, changes and deletes tenants.
 
 mod activity;
+mod adoption;
 mod advice;
 mod allowlist;
 mod apply;
@@ -24,6 +25,7 @@ pub(crate) mod views;
 use clap::{Args, Subcommand};
 use reeve_client::v1::{self, operation, tenant};
 
+use self::adoption::old_logins::Adoption;
 use self::views::health::Health;
 use self::views::{Growth, Status, Tenant as Shown};
 use crate::args::dry_run::DryRunArgs;
@@ -79,6 +81,9 @@ enum Verb {
     Unhold(delete::hold::Hold),
     Export(export::Export),
     Import(import::Import),
+    Adopt(adoption::adopt::Adopt),
+    Seal(adoption::seal::Seal),
+    Release(adoption::release::Release),
     /// List the copies of tenants, with their masking and expiry
     #[command(after_help = "Examples:\n  reeve tenant copies")]
     Copies,
@@ -99,7 +104,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Ls(args) => ls::run(args, session).await,
         Verb::Get(named) => {
             let (tenant, _) = get(session, &named.tenant).await?;
-            session.print(&Shown::from(tenant))
+            session.print(&with_old_logins(tenant, session).await)
         }
         Verb::Status(named) => status(&named.tenant, session).await,
         Verb::Activity(args) => activity::run(args, session).await,
@@ -125,6 +130,9 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Unhold(args) => delete::hold::run(args, false, session).await,
         Verb::Export(args) => export::run(args, session).await,
         Verb::Import(args) => import::run(args, session).await,
+        Verb::Adopt(args) => adoption::adopt::run(args, session).await,
+        Verb::Seal(args) => adoption::seal::run(args, session).await,
+        Verb::Release(args) => adoption::release::run(args, session).await,
         Verb::Copies => copies::list(session).await,
         Verb::Expire(args) => copies::expire(args, session).await,
         Verb::GoLive(args) => copies::go_live(args, session).await,
@@ -138,6 +146,11 @@ pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshnes
     let freshness = Freshness::of(answer.freshness);
     let tenant = answer.tenant.map(|tenant| (tenant, freshness));
     tenant.ok_or_else(|| Failure::error(format!("{named} was not shown"), "the registry's answer is empty"))
+}
+
+async fn with_old_logins(tenant: v1::Tenant, session: &Session) -> Shown {
+    let adoption = Adoption::fetch(&tenant, session).await;
+    Shown { adoption, ..Shown::from(tenant) }
 }
 
 /// Prints a tenant after a change. In a dry run, prints how the tenant would look after the change.
@@ -181,7 +194,7 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     session.print(&Status {
         health,
         growth: growth(&tenant, session).await,
-        tenant: Shown::from(tenant),
+        tenant: with_old_logins(tenant, session).await,
         group,
         operation: operation.map(Operation::from),
         freshness,

@@ -3,6 +3,7 @@
 use clap::Args;
 use reeve_client::v1;
 
+use super::adoption::old_logins::{Adoption, OldLogin};
 use super::get;
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
@@ -35,6 +36,7 @@ pub struct Resume {
 
 pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     let (tenant, _) = get(session, &args.tenant).await?;
+    let old_logins = Adoption::fetch(&tenant, session).await.and_then(|adoption| adoption.old_logins);
     let request = v1::SuspendTenantRequest {
         request_id: session.request_id(),
         tenant: tenant.id,
@@ -52,6 +54,9 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
             "warning: the tenant no longer resolves, but PostgreSQL accepts its logins until the agent \
              can block them: {why}"
         ));
+    }
+    for warning in old_logins.iter().flatten().filter_map(OldLogin::cannot_be_refused) {
+        session.complain(&format!("warning: {warning}"));
     }
     super::print(suspended, would, args.trial, session)
 }

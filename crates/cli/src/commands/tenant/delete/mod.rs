@@ -84,7 +84,13 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
             "with all its data",
         ),
     };
-    let also = replaced_warning(&tenant, &summary);
+    let mut also = replaced_warning(&tenant, &summary);
+    if let Some(placement) = tenant.placement.as_ref().filter(|_| tenant.adoption.is_some() && !give_up) {
+        also.push_str(&format!(
+            "; its adopted database \"{}\" is dropped (`reeve tenant release` keeps it)",
+            placement.database
+        ));
+    }
     let is_prompted = args.confirm.is_none();
     let stake = Confirmation {
         expected: &tenant.slug,

@@ -9,6 +9,7 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use self::health::Health;
+use super::adoption::old_logins::Adoption;
 use super::set::setting;
 use crate::commands::group::views::Group;
 use crate::commands::top::views::Quota;
@@ -31,6 +32,9 @@ pub struct Tenant {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub group_silent: bool,
     pub database: String,
+    /// Omitted unless the database was adopted, and has not moved since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Adoption>,
     /// The database's locale. Omitted if the database sorts by code point.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub locale: String,
@@ -90,6 +94,7 @@ impl From<v1::Tenant> for Tenant {
             group: placement.group,
             group_silent: tenant.group_silent,
             database: placement.database,
+            adoption: tenant.adoption.map(Adoption::from),
             locale: tenant.locale,
             database_settings: tenant.database_settings.into_iter().collect(),
             schema_channel: schema.channel,
@@ -149,7 +154,7 @@ impl Show for Tenant {
     fn page(&self) -> Page {
         let claim = |claim: &Claim| format!("{} {}", claim.kind, claim.key);
         let label = |(name, value): (&String, &String)| format!("{name}={value}");
-        pairs([
+        let first = [
             ("tenant", self.slug.clone()),
             ("id", self.id.clone()),
             ("name", self.display_name.clone()),
@@ -160,6 +165,8 @@ impl Show for Tenant {
             ("allowed in", self.allowed_regions.join(", ")),
             ("group", self.group.clone()),
             ("database", self.database.clone()),
+        ];
+        let last = [
             ("locale", self.locale.clone()),
             ("database settings", self.database_settings.iter().map(label).collect::<Vec<_>>().join("\n")),
             ("schema", self.schema()),
@@ -174,7 +181,8 @@ impl Show for Tenant {
             ("created", self.create_time.clone()),
             ("changed", self.update_time.clone()),
             ("etag", self.etag.clone()),
-        ])
+        ];
+        pairs(first.into_iter().chain(self.adoption.iter().flat_map(Adoption::facts)).chain(last))
     }
 }
 
@@ -269,6 +277,10 @@ impl Show for Status {
             let why = tenant.fenced_because.join("\n- ");
             let fenced = "FENCED by a restore until it is resumed or deleted:";
             page = page.and(format!("{fenced}\n- {why}"));
+        }
+        if let Some(adoption) = &tenant.adoption {
+            page =
+                page.and(pairs([("database", tenant.database.clone())].into_iter().chain(adoption.facts())));
         }
         if let Some((growth, quota)) = self.growth.zip(tenant.quota) {
             page = page.and(match growth {

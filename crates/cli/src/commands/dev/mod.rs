@@ -81,6 +81,7 @@ pub struct Args {
     /// Clean up the --postgres server instead of starting a fleet
     ///
     /// This removes the databases and roles that were left behind when an earlier `reeve dev` was killed.
+    /// Databases that it had adopted are released, not dropped.
     #[arg(long, requires = "postgres", conflicts_with = "persist")]
     pub clean: bool,
     /// With --clean, also remove the data of persisted fleets whose folder is gone

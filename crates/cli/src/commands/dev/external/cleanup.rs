@@ -5,6 +5,7 @@ use sqlx::PgConnection;
 
 use super::objects::Objects;
 use super::records::LockedRun;
+use super::release;
 use super::server::UserServer;
 use crate::failure::Failure;
 
@@ -39,9 +40,15 @@ pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<()
     Err(failure.fix("if its folder was moved, move it back; to delete its data, add --force"))
 }
 
-/// Drops a run's databases and roles, and verifies that none is left.
+/// Releases the databases that a run has adopted. Then drops the run's own databases and roles, and verifies that none
+/// is left. After a failure, the run's record stays, so that `--clean` can continue.
 pub(super) async fn remove_run(server: &UserServer, run: LockedRun) -> Result<(), Failure> {
-    let removed = async { Objects::remove(&mut server.connect().await?, &run.run.cluster_id).await };
+    let removed = async {
+        let (mut session, cluster_id) = (server.connect().await?, run.run.cluster_id.as_str());
+        Objects::end_sessions(&mut session, cluster_id).await?;
+        release::all(server, cluster_id, &Objects::find(&mut session, cluster_id).await?.adopted).await?;
+        Objects::remove(&mut session, cluster_id).await
+    };
     let removed = removed.await.map_err(|failure| {
         let failure = failure
             .doing(format!("the fleet's databases and roles were not all removed from {}", server.url));
@@ -56,6 +63,10 @@ pub(super) async fn report_abandoned(server: &UserServer, session: &mut PgConnec
     for (_, objects) in abandoned(server, session).await? {
         say!("  warning: an earlier run left {objects} in this server: {}", some_of(&objects.names()));
         say!("    To remove them: {}", command(&server.url.argument()));
+        if !objects.adopted.is_empty() {
+            let names: Vec<String> = objects.adopted.iter().map(|(_, name)| name.clone()).collect();
+            say!("    That also releases the databases that it adopted: {}", some_of(&names));
+        }
     }
     Ok(())
 }

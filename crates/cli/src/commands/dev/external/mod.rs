@@ -5,6 +5,7 @@ mod cleanup;
 mod objects;
 mod password;
 mod records;
+mod release;
 mod server;
 mod url;
 
@@ -148,7 +149,8 @@ impl External {
         }
     }
 
-    /// Call this after the fleet has stopped. Without `--persist`, it removes the fleet's objects from a user's server.
+    /// Call this after the fleet has stopped. Without `--persist`, it releases the adopted databases, and removes the
+    /// fleet's objects from a user's server.
     pub(super) async fn finish(self) -> Result<(), Failure> {
         let borrowed = match self.server {
             Server::Started(provider) => return Ok(provider.stop().await?),
@@ -165,6 +167,7 @@ impl External {
                 say!("the fleet's databases and roles stay in {}", borrowed.server.url);
                 let command = cleanup::command(&run.run.url);
                 say!("to remove them, delete {} and run: {command} --force", dir.display());
+                say!("adopted databases stay adopted; that command releases them, and drops none");
                 Ok(())
             }
         }
@@ -225,11 +228,16 @@ impl Borrowed {
 
     fn describe(&self, is_kept: bool) {
         say!("\n  In your server:");
-        say!("    Reeve adds databases and roles of its own, and does not change yours.");
+        say!("    Reeve adds databases and roles of its own. It changes yours only if you adopt them.");
         match is_kept {
             true => say!("    They stay when the fleet stops, for the next start with the same --persist."),
             false => say!("    Ctrl-C removes them, with the tenants' data. Add --persist DIR to keep them."),
         }
+        match is_kept {
+            true => say!("    Adopted databases stay adopted until you run `reeve tenant release`."),
+            false => say!("    Ctrl-C releases adopted databases, with their rows and migrations."),
+        }
+        say!("    To see what adoption would change: reeve tenant adopt --databases '*' --dry-run");
         if let Some(forwarder) = &self.forwarder {
             let port = forwarder.port();
             say!("    Reeve's clients need TLS, so they connect through a forwarder at 127.0.0.1:{port}.");

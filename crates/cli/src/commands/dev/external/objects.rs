@@ -2,10 +2,12 @@
 //!
 //! This module identifies the cluster's objects by the same rules as the agent (`reeve_database::server::sharing`),
 //! never by name alone. A role belongs to the cluster if the cluster's marker role (`ctl_mark_…`) is a member of that
-//! role. A database belongs to the cluster if the cluster's owner role (`ctl_owner_…`) owns the database.
+//! role. A database belongs to the cluster if the cluster's owner role (`ctl_owner_…`) owns the database. The
+//! owner role also owns the adopted databases, which are never dropped here.
 
 use std::fmt;
 
+use reeve_database::server::adopted::ADOPTED;
 use sqlx::postgres::PgDatabaseError;
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -22,8 +24,11 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
     ours AS (SELECT r.oid, r.rolname, r.oid = mark.oid AS is_mark, r.rolname = 'ctl_owner_' || suffix AS is_owner \
         FROM mark, pg_roles r \
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
-const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
-    WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
+/// The owner role's databases, and whether Reeve has created each. A move renames an adopted database to `t_…_old_…`
+/// and drops the record of its adoption. Its OID then shows that it is older than the cluster.
+const DATABASES: &str = "SELECT quote_ident(datname), datname ~ '^(t_[0-9a-f]{12}(_|$)|ctl_canary_[0-9a-f]{8}$)' \
+        AND NOT (datname ~ '_old_' AND oid < (SELECT min(oid) FROM mark)) \
+    FROM pg_database WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
 /// Lists the cluster's roles in the order in which they are dropped. The marker role comes last, so that a retry after
 /// a partial failure can still use it to find the remaining roles.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
@@ -36,20 +41,43 @@ const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM p
 pub(super) struct Objects {
     databases: Vec<String>,
     roles: Vec<String>,
+    /// The databases that the cluster owns but has not created.
+    users_databases: Vec<String>,
+    /// The id of each adopted tenant, and the unquoted name of its database.
+    pub adopted: Vec<(String, String)>,
 }
 
 impl Objects {
     pub(super) async fn find(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
-        Ok(Objects {
-            databases: select(session, DATABASES, cluster_id).await?,
-            roles: select(session, ROLES, cluster_id).await?,
-        })
+        let owned = sqlx::query_as(AssertSqlSafe(format!("{OURS} {DATABASES}"))).bind(cluster_id);
+        let owned: Vec<(String, bool)> = owned.fetch_all(&mut *session).await.map_err(failed)?;
+        let names = |created: bool| -> Vec<String> {
+            owned.iter().filter(|one| one.1 == created).map(|one| one.0.clone()).collect()
+        };
+        let adopted = sqlx::query_as(AssertSqlSafe(format!(
+            "{OURS} SELECT tenant, datname::text FROM {ADOPTED} a WHERE former IN (SELECT oid FROM ours) ORDER BY 2"
+        )));
+        let adopted: Vec<(String, String)> =
+            adopted.bind(cluster_id).fetch_all(&mut *session).await.map_err(failed)?;
+        let roles = select(session, ROLES, cluster_id).await?;
+        Ok(Objects { databases: names(true), roles, users_databases: names(false), adopted })
     }
 
-    /// Drops the cluster's objects, verifies that none is left, and returns the names of the dropped objects.
+    pub(super) async fn end_sessions(session: &mut PgConnection, cluster_id: &str) -> Result<(), Failure> {
+        select(session, END_SESSIONS, cluster_id).await.map(drop)
+    }
+
+    /// Drops the cluster's objects, verifies that none is left, and returns the names of the dropped objects. Drops
+    /// nothing while the cluster owns a database that it has not created.
     pub(super) async fn remove(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
-        select(session, END_SESSIONS, cluster_id).await?;
+        Objects::end_sessions(session, cluster_id).await?;
         let found = Objects::find(session, cluster_id).await?;
+        if !found.users_databases.is_empty() {
+            let what = format!("Reeve owns {}, but has not created it", found.users_databases.join(", "));
+            let why = "an adopted database was renamed, or its tenant was moved; give it its former name and, \
+                       if its tenant was moved, its former owners";
+            return Err(Failure::error(what, why));
+        }
         // `DROP DATABASE` also drops the database's replication slots.
         for database in &found.databases {
             execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;

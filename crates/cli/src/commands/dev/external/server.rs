@@ -45,7 +45,7 @@ pub(super) struct UserServer {
     pub plain_address: Option<SocketAddr>,
     /// Whether the server is on this machine and accepts any password.
     pub is_passwordless: bool,
-    ca_pem: Option<String>,
+    pub ca_pem: Option<String>,
 }
 
 impl UserServer {

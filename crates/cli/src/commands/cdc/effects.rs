@@ -17,6 +17,8 @@ const NAMED_MAX: usize = 3;
 pub enum Change<'a> {
     /// Pairs of a tenant's id or slug and its target group. The group is empty if it is not known yet.
     Move(Vec<(&'a str, &'a str)>),
+    /// Like `Move`, but the tenants are restored on their target groups, as in a recovery or a move back.
+    RestoreOn(Vec<(&'a str, &'a str)>),
     /// This tenant's database is replaced within its group.
     Restore(&'a str),
     Delete(&'a str),
@@ -40,7 +42,10 @@ impl<'a> Change<'a> {
             }
             to => (tenant.tenant_id.as_str(), to),
         });
-        Change::Move(moves.collect())
+        match evacuation.kind() {
+            v1::evacuation::Kind::Recover => Change::RestoreOn(moves.collect()),
+            _ => Change::Move(moves.collect()),
+        }
     }
 
     /// Describes the effects as clauses that each begin with "; ".
@@ -69,6 +74,12 @@ impl<'a> Change<'a> {
             all.iter().filter(|stream| is_affected(stream)).collect()
         };
         let gap = "would have a gap and send a new snapshot";
+        let on_target = match self {
+            Change::Move(_) => {
+                "would continue without a gap, unless a sink is down or an agent is too old (not checked)"
+            }
+            _ => gap,
+        };
         Ok(match self {
             _ if all.is_empty() => Vec::new(),
             Change::Restore(_) => Vec::from_iter(clause(&only(&|_| true), gap)),
@@ -76,12 +87,12 @@ impl<'a> Change<'a> {
                 Vec::from_iter(clause(&only(&|_| true), "would send a last event and be removed"))
             }
             Change::Migrate(_) => migration(&only(&|_| true)),
-            Change::Move(moves) => {
+            Change::Move(moves) | Change::RestoreOn(moves) => {
                 let streams = only(&|stream| moves.iter().any(|(tenant, _)| is_of(stream, tenant)));
                 let with_streams =
                     moves.iter().filter(|(tenant, _)| streams.iter().any(|one| is_of(one, tenant)));
                 let groups: BTreeSet<&str> = with_streams.map(|(_, group)| *group).collect();
-                let mut clauses = Vec::from_iter(clause(&streams, gap));
+                let mut clauses = Vec::from_iter(clause(&streams, on_target));
                 for group in groups {
                     clauses.extend(restart(session, group).await);
                 }
@@ -122,8 +133,8 @@ async fn restart(session: &Session, group: &str) -> Option<String> {
     let levels = wal_levels(session, group).await.unwrap_or_default();
     if levels.iter().flatten().any(|level| level != "logical") {
         return Some(format!(
-            "group {group} lacks wal_level = logical, so streams there would send nothing until you run \
-             `reeve group restart {group}`"
+            "group {group} lacks wal_level = logical, so streams there would have a gap, and send nothing until \
+             you run `reeve group restart {group}`"
         ));
     }
     let target = if group.is_empty() { "the target group" } else { group };

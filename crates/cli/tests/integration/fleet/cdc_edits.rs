@@ -122,8 +122,8 @@ async fn an_ending_stream_sends_a_last_event_and_dry_runs_show_the_effect_on_str
     app.expect("tenant set hue --allow-region eu", 0, &[])?;
     app.expect("group config set eu-1 wal_level=logical", 0, &[])?;
     for (command, effect) in [
-        ("tenant move hue --to eu-1", "would have a gap and send a new snapshot"),
-        ("group drain vn-1 --to eu-1", "would have a gap and send a new snapshot"),
+        ("tenant move hue --to eu-1", "would continue without a gap"),
+        ("group drain vn-1 --to eu-1", "would continue without a gap"),
         ("tenant migrate hue", "would send a table again if a migration rewrites"),
         ("rollout start app", "would send a table again if a migration rewrites"),
         ("tenant set-channel hue beta", "would send a last event"),

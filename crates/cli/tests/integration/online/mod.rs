@@ -5,6 +5,7 @@ mod following;
 mod import;
 mod rebalance;
 mod slots;
+mod streams;
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1;

@@ -367,6 +367,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     }));
     let mut closed = replaced.clone();
     closed.result = Some(StepResult::SourceClosed(700));
+    let mut marked = replaced.clone();
+    marked.result = Some(StepResult::StreamsMarked(vec![crate::stream::handover::mark(1, 900)]));
     let mut cleared = replaced.clone();
     cleared.result = Some(StepResult::StatementsCleared);
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
@@ -383,6 +385,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("ReportStep.ArchiveListed", Command::ReportStep(listed)),
         ("ReportStep.SourceClosed", Command::ReportStep(closed)),
+        ("ReportStep.StreamsMarked", Command::ReportStep(marked)),
         ("ReportStep.StatementsCleared", Command::ReportStep(cleared)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),

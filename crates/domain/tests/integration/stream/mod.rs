@@ -2,4 +2,5 @@
 
 pub mod cdc;
 pub mod cdc_edits;
+pub mod handover;
 pub mod webhooks;

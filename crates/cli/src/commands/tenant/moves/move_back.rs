@@ -74,7 +74,7 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().move_tenant_back(session.ask(request)).await;
     let response = response.map_err(refused(confirmation.stays))?.into_inner();
     let loss = Loss::of(&slug, &response);
-    let streams = Change::Move(vec![(&slug, &loss.to)]).clauses(session, args.trial).await;
+    let streams = Change::RestoreOn(vec![(&slug, &loss.to)]).clauses(session, args.trial).await;
     let would = format!("{}{streams}", loss.summary());
     if !args.trial.dry_run {
         session.say(&would);

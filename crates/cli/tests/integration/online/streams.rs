@@ -1,0 +1,193 @@
+//! Tests that a change stream loses no event when its tenant moves.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use parking_lot::Mutex;
+use reeve_client::v1::operation::State;
+use reeve_local::consumer::{Behaviour, Consumer, Replica};
+use reeve_local::{Fleet, tenants, until};
+use sqlx::AssertSqlSafe;
+use tokio::task::JoinSet;
+
+use super::{SOURCE, TARGET, TIMEOUT, expect_group, operation, start_move, two_groups};
+use crate::external::{self, External};
+use crate::migrations::fixture::{Channel, pool};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_outbox_stream_delivers_every_committed_event_through_ten_moves() -> Result<()> {
+    let options = external::Options { own_group: true, replication: true, ..Default::default() };
+    let external = External::start_with(options, Fleet::builder().direct()).await?;
+    let outbox = Outbox::create(&external.fleet).await?;
+    let (app, writer) = (&outbox.app, Writer::start(&outbox.app));
+    for number in 0..10 {
+        let to = [external::OWN_GROUP, external::GROUP][number % 2];
+        let flags = if number % 3 == 2 { " --offline" } else { "" };
+        writer.commits_more().await?;
+        let started = start_move(app, &format!("hue --to {to}{flags}")).await?;
+        let warnings = done(app, &started.id).await?;
+        ensure!(!warnings.contains("change stream"), "move {number}: {warnings}");
+        expect_group(app, "hue", to)?;
+    }
+    writer.commits_more().await?;
+    outbox.expect_all(&writer.stop().await?).await?;
+    ensure!(app.admin.json("cdc status hue", 0)?["generation"] == 1);
+    app.expect("isolation scan hue", 0, &[])?;
+    drop(outbox);
+    external.fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_sink_that_is_down_delays_the_switch_unless_the_switch_is_forced() -> Result<()> {
+    let fleet = two_groups().start().await?;
+    fleet.add_backup_stores(0).await?;
+    let outbox = Outbox::create(&fleet).await?;
+    let (app, writer) = (&outbox.app, Writer::start(&outbox.app));
+
+    let id = outbox.start_delayed_move(TARGET).await?;
+    writer.commits_more().await?;
+    app.expect(&format!("op cancel {id}"), 0, &[])?;
+    until("the undo", TIMEOUT, async || Ok(tenants::has_ended(&operation(app, &id).await?).then_some(())))
+        .await?;
+    expect_group(app, "hue", SOURCE)?;
+    let slots = "SELECT slot_name FROM pg_replication_slots";
+    ensure!(fleet.postgres(TARGET)?.ask("postgres", slots).await?.is_empty());
+
+    let id = outbox.start_delayed_move(TARGET).await?;
+    outbox.consumer.set(Behaviour::Store);
+    let warnings = done(app, &id).await?;
+    ensure!(!warnings.contains("change stream"), "{warnings}");
+    writer.commits_more().await?;
+    outbox.expect_all(&writer.stop().await?).await?;
+
+    outbox.consumer.set(Behaviour::Refuse);
+    app.sql("hue", "INSERT INTO outbox VALUES (-1)").await?;
+    let id = outbox.start_delayed_move(SOURCE).await?;
+    app.expect("tenant switch hue --force --no-wait", 0, &[])?;
+    let warnings = done(app, &id).await?;
+    ensure!(warnings.contains("has a gap"), "{warnings}");
+    outbox.consumer.set(Behaviour::Store);
+    let replica = until("a gap and a snapshot", TIMEOUT, async || {
+        Ok(Some(outbox.replica()).filter(|replica| replica.announced("snapshot_end").len() == 2))
+    })
+    .await?;
+    let gaps = replica.announced("gap");
+    ensure!(gaps.len() == 1 && gaps[0]["reason"] == "the tenant moved to another group", "{gaps:?}");
+    drop(outbox);
+    fleet.shutdown().await
+}
+
+/// The tenant `hue`, with a stream of all tables. The table `trail` has no key, so it is not streamed.
+struct Outbox<'a> {
+    app: Channel<'a>,
+    consumer: Consumer,
+    tenant_id: String,
+}
+
+impl<'a> Outbox<'a> {
+    async fn create(fleet: &'a Fleet) -> Result<Outbox<'a>> {
+        let schema = [("1_outbox.sql", "CREATE TABLE outbox (id bigint PRIMARY KEY);")];
+        let (app, consumer) = (Channel::new(fleet, "app", &schema).await?, Consumer::start().await?);
+        let create = "tenant create hue --region vn --allow-region eu --channel app --domain hue.example";
+        app.expect(create, 0, &[])?;
+        app.expect(&format!("cdc create hue --to {} --region vn", consumer.url()), 0, &[])?;
+        app.eventually("cdc status hue", |status| status["state"] == "streaming").await?;
+        app.roll_out(&[("2_trail.sql", "CREATE TABLE trail (id bigint);")], "", 0, &[])?;
+        app.pool("hue").await?;
+        let tenant_id = app.admin.json("tenant get hue", 0)?["id"].as_str().unwrap_or_default().to_owned();
+        Ok(Outbox { app, consumer, tenant_id })
+    }
+
+    fn replica(&self) -> Replica {
+        self.consumer.replica(&self.tenant_id)
+    }
+
+    /// Lets the sink fail, and starts a move. Returns the move's id once it waits for the stream, without having
+    /// paused the tenant.
+    async fn start_delayed_move(&self, to: &str) -> Result<String> {
+        self.consumer.set(Behaviour::Refuse);
+        let id = start_move(&self.app, &format!("hue --to {to}")).await?.id;
+        let attempts = until("a move that waits for the stream", TIMEOUT, async || {
+            let progress = operation(&self.app, &id).await?.move_status.and_then(|status| status.progress);
+            let waiting = progress.filter(|progress| progress.waiting_for.contains("reeve cdc status"));
+            Ok(waiting.map(|progress| progress.switch_attempts))
+        })
+        .await?;
+        ensure!(attempts == 0, "the move paused the tenant {attempts} times");
+        Ok(id)
+    }
+
+    /// Checks that the sink gets each committed insert in order, and no gap, second snapshot or row of `trail`.
+    async fn expect_all(&self, committed: &[i64]) -> Result<()> {
+        let replica = until("every committed event", TIMEOUT, async || {
+            let replica = self.replica();
+            let inserts = replica.events.iter().filter(|event| event["op"] == "c");
+            let ids: Vec<i64> = inserts.filter_map(|event| event["after"]["id"].as_i64()).collect();
+            ensure!(ids.is_sorted_by(|earlier, later| earlier < later), "the events are out of order");
+            let missing = committed.iter().find(|id| ids.binary_search(id).is_err());
+            ensure!(missing.is_none(), "event {missing:?} is missing");
+            Ok(Some(replica))
+        })
+        .await?;
+        ensure!(replica.errors.is_empty(), "{:?}", replica.errors.first());
+        ensure!(replica.announced("gap").is_empty() && replica.announced("snapshot_begin").len() == 1);
+        ensure!(replica.events.iter().all(|event| event["generation"] == 1));
+        ensure!(replica.events.iter().all(|event| event["source"]["table"] != "trail"));
+        Ok(())
+    }
+}
+
+/// Waits until the operation has succeeded, and returns its warnings.
+async fn done(app: &Channel<'_>, id: &str) -> Result<String> {
+    let ended = tenants::ended(app.fleet.api(), id, TIMEOUT).await?;
+    ensure!(ended.state() == State::Done, "{ended:?}");
+    Ok(ended.warnings.join("; "))
+}
+
+/// Inserts and deletes one row in each transaction, and remembers the ids whose commit was acknowledged.
+struct Writer {
+    committed: Arc<Mutex<Vec<i64>>>,
+    is_stopped: Arc<AtomicBool>,
+    task: JoinSet<()>,
+}
+
+impl Writer {
+    fn start(app: &Channel<'_>) -> Writer {
+        let mut writer =
+            Writer { committed: Arc::default(), is_stopped: Arc::default(), task: JoinSet::new() };
+        let service = app.service.clone();
+        let (committed, is_stopped) = (writer.committed.clone(), writer.is_stopped.clone());
+        writer.task.spawn(async move {
+            let mut id = 0_i64;
+            while !is_stopped.load(Ordering::SeqCst) {
+                id += 1;
+                let write = format!(
+                    "INSERT INTO outbox VALUES ({id}); DELETE FROM outbox WHERE id = {id}; \
+                     INSERT INTO trail VALUES ({id})"
+                );
+                // Writes fail while a move pauses them.
+                if let Ok(pool) = pool(&service, "hue").await
+                    && sqlx::raw_sql(AssertSqlSafe(write)).execute(&pool).await.is_ok()
+                {
+                    committed.lock().push(id);
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        });
+        writer
+    }
+
+    async fn commits_more(&self) -> Result<()> {
+        let before = self.committed.lock().len();
+        until("more commits", TIMEOUT, async || Ok((self.committed.lock().len() > before + 10).then_some(())))
+            .await
+    }
+
+    async fn stop(mut self) -> Result<Vec<i64>> {
+        self.is_stopped.store(true, Ordering::SeqCst);
+        self.task.join_next().await.transpose()?;
+        Ok(self.committed.lock().clone())
+    }
+}

@@ -181,7 +181,9 @@ impl RepairWorker {
     /// Runs the removals, repairs and probes, which may have to wait for a step, a lock or the registry. `accepted`
     /// has the findings that the registry had stored when the scan began.
     async fn act_on(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
-        let due = self.reaper.due(found, &self.tenants.gone(), accepted, Instant::now());
+        let mut gone = self.tenants.gone();
+        gone.retain(|tenant| !self.executor.hosting.server().is_adopted(tenant));
+        let due = self.reaper.due(found, &gone, accepted, Instant::now());
         let reaped = self.reap(due).await;
         let repaired = self.repair_all(found).await;
         // Probe last, so that a probe does not report a leak that this round repairs.

@@ -1,52 +1,84 @@
 //! Admits a tenant to its database on a shared server by granting the privilege `CONNECT`.
 //!
-//! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. The logins for migrations,
-//! restores and dumps are granted `CONNECT` separately. Revoking `CONNECT` does not end open sessions.
+//! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. So does the role
+//! `…_former`, through which an adopted database's old logins connect. The logins for migrations, restores and dumps
+//! are granted `CONNECT` separately. Revoking `CONNECT` does not end open sessions.
 
 use std::collections::BTreeMap;
 
 use reeve_domain::TenantId;
 
 use crate::error::Error;
-use crate::identifiers::literal;
 use crate::server::{Server, Statement};
+use crate::shared;
 
 /// Returns two booleans: whether all of the tenant's roles can connect, and whether at least one role can. Both are
 /// null if the database or the roles do not exist.
-const STATE: &str = "SELECT bool_and(can), bool_or(can) FROM pg_database d, pg_roles r, \
+const STATE: &str = "SELECT bool_and(can), bool_or(can) FROM {databases} d, pg_roles r, \
         has_database_privilege(r.oid, d.oid, 'CONNECT') AS can \
-    WHERE d.datname = $1 AND d.oid IN {our_databases} \
-        AND r.rolname = ANY (ARRAY[$1, $1 || '_a', $1 || '_b', $1 || '_read']::name[])";
-const ALL: &str = "SELECT datname::text, coalesce(has_database_privilege(r.oid, d.oid, 'CONNECT'), false) \
-    FROM pg_database d LEFT JOIN pg_roles r ON r.rolname = d.datname WHERE d.oid IN {our_databases}";
+    WHERE d.known_as = $1 AND d.oid IN {our_databases} \
+        AND r.rolname = ANY (ARRAY[$1, $1 || '_a', $1 || '_b', $1 || '_read', $1 || '_former']::name[])";
+const ALL: &str = "SELECT known_as::text, coalesce(has_database_privilege(r.oid, d.oid, 'CONNECT'), false) \
+    FROM {databases} d LEFT JOIN pg_roles r ON r.rolname = d.known_as WHERE d.oid IN {our_databases}";
+/// Selects an old login that can connect to the database of tenant `$1`. Superusers and the agent's account have the
+/// owner role's privileges, so nothing can refuse them.
+const OPEN_TO_OLD_LOGIN: &str = "SELECT min(r.rolname::text) FROM {databases} d, pg_roles r \
+    WHERE d.known_as = $1 AND d.oid IN {our_databases} AND r.rolcanlogin AND r.oid NOT IN {our_roles} \
+        AND pg_has_role(r.oid, to_regrole($1 || '_former')::oid, 'MEMBER') \
+        AND NOT pg_has_role(r.oid, d.datdba, 'USAGE') AND has_database_privilege(r.oid, d.oid, 'CONNECT')";
 
 /// Opens or closes the tenant's database for its logins, and returns whether that changed anything.
 /// A database that does not exist counts as closed.
 pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
+    let has_changed = grant_or_revoke(server, tenant, is_open).await?;
+    if !is_open && server.is_adopted(tenant) {
+        verify_old_logins_refused(server, tenant).await?;
+    }
+    Ok(has_changed)
+}
+
+async fn grant_or_revoke(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
     if is_so(server, tenant, is_open).await? {
         return Ok(false);
     }
-    let database = format!("(SELECT oid FROM pg_database WHERE datname = {})", literal(tenant.as_str()));
-    let statements = [lock(tenant), change(tenant, &database, &is_open.to_string())];
+    if is_open {
+        shared::refuse_foreign_database(server, tenant).await?;
+    }
+    let statements = [lock(tenant), change(tenant, &oid_of(server, tenant), &is_open.to_string())];
     server.execute_ending_blockers("postgres", &statements).await?;
+    let database = server.database(tenant);
     // Check the result, because a GRANT or REVOKE that has no effect raises only a warning.
     match (is_so(server, tenant, is_open).await?, is_open) {
         (true, _) => Ok(true),
         (false, true) => Err(Error::permanent(
             "ADMISSION",
             format!(
-                "cannot allow the tenant's logins to connect: database {tenant} or one of its roles is missing or \
+                "cannot allow the tenant's logins to connect: database {database} or one of its roles is missing or \
                  was changed"
             ),
         )),
         (false, false) => Err(Error::permanent(
             "ADMISSION",
             format!(
-                "the tenant's logins can still connect to database {tenant}, through a privilege or a role that \
+                "the tenant's logins can still connect to database {database}, through a privilege or a role that \
                  Reeve did not grant; revoke it on the server"
             ),
         )),
     }
+}
+
+async fn verify_old_logins_refused(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let query = sqlx::query_scalar(server.fill(OPEN_TO_OLD_LOGIN)).bind(tenant.as_str());
+    let login: Option<String> = query.fetch_one(server).await?;
+    let Some(login) = login else {
+        return Ok(());
+    };
+    let why = format!(
+        "the old login {login} can still connect to database {}, through a privilege or a role that Reeve did not \
+         grant; revoke it on the server",
+        server.database(tenant)
+    );
+    Err(Error::permanent("ADMISSION", why))
 }
 
 /// For each tenant that has a database, whether the tenant is admitted.
@@ -84,9 +116,17 @@ pub async fn copy_statements(
 }
 
 /// Grants `CONNECT` to a new reader role if the tenant is currently admitted. Run [`lock`] first.
-pub(crate) fn follow(tenant: &TenantId) -> Statement {
-    let database = format!("(SELECT oid FROM pg_database WHERE datname = '{tenant}')");
+pub(crate) fn follow(server: &Server, tenant: &TenantId) -> Statement {
+    let database = oid_of(server, tenant);
     change(tenant, &database, &is_admitted(tenant, &database))
+}
+
+/// An SQL expression for the OID of the tenant's database. It is null unless that database belongs to this cluster. It
+/// does not contain an adopted name, so it is safe inside a dollar-quoted block.
+pub(crate) fn oid_of(server: &Server, tenant: &TenantId) -> String {
+    let query =
+        "(SELECT d.oid FROM {databases} d WHERE d.known_as = '$tenant' AND d.oid IN {our_databases} LIMIT 1)";
+    server.fill(&query.replace("$tenant", tenant.as_str())).0
 }
 
 /// A statement that takes an advisory lock, to serialise changes to a tenant's database privileges and roles. Without
@@ -117,7 +157,7 @@ pub(crate) fn change(tenant: &TenantId, database: &str, is_open: &str) -> Statem
             is_open boolean := {is_open};
             target text := (SELECT quote_ident(datname) FROM pg_database WHERE oid = {database});
             roles text := (SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles
-                WHERE rolname IN ('{tenant}', '{tenant}_read')
+                WHERE rolname IN ('{tenant}', '{tenant}_read', '{tenant}_former')
                     OR NOT is_open AND rolname IN ('{tenant}_a', '{tenant}_b'));
         BEGIN
             IF target IS NULL OR roles IS NULL THEN RETURN; END IF;

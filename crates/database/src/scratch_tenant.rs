@@ -140,7 +140,7 @@ async fn write(
 
 async fn rotate(server: &Server, tenant: &TenantSpec) -> Result<(), Error> {
     let password = random_password();
-    let enable = tenant_roles::enable_login(tenant, Slot::B, &server.password_value(&password));
+    let enable = tenant_roles::enable_login(server, tenant, Slot::B, &server.password_value(&password));
     server.in_one_transaction("postgres", &enable).await?;
     // The row has been written, so an error in closing does not matter.
     let _ = write(server, tenant, Slot::B, &password).await?.close().await;

@@ -22,7 +22,7 @@ use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::isolation::{AllowedObjects, privileges};
 use reeve_database::progress::Progress;
 use reeve_database::provision::database_settings::allows_large_objects;
-use reeve_database::provision::tenant_roles;
+use reeve_database::provision::{ADOPTED, tenant_roles};
 use reeve_database::roles::migrator;
 use reeve_database::schema::Channel;
 use reeve_database::tenant::{Slot, TenantSpec};
@@ -311,7 +311,7 @@ impl StepExecutor {
     ///
     /// First confirms with the registry that the tenant is gone, because a registry that was restored from a snapshot
     /// may have the tenant again. Removes nothing if the tenant's roles own objects outside the tenant's database,
-    /// because those objects would be dropped with the roles.
+    /// because those objects would be dropped with the roles. Never touches an adopted tenant.
     pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, Error> {
         let spec = unplaced(tenant, Slot::A);
         let progress = Progress::default();
@@ -326,6 +326,10 @@ impl StepExecutor {
                     ));
                 }
                 Err(error) => return Err(Error::retry("REGISTRY", error)),
+            }
+            self.hosting.server().load_adopted().await?;
+            if self.hosting.server().is_adopted(tenant) {
+                return Err(Error::permanent(ADOPTED, "the tenant's database was adopted"));
             }
             let mut proof = Vec::new();
             for step in [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence] {
@@ -524,6 +528,7 @@ impl StepExecutor {
             timeout: Duration::ZERO,
             leaked: false,
             ends_all: false,
+            may_drop_adopted: false,
             input: None,
             attempt: None,
             backups: self.backups.as_ref(),
@@ -558,11 +563,15 @@ impl StepExecutor {
             timeout: limit_of(order) / 3,
             leaked: order.leaked,
             ends_all: order.ends_all,
+            may_drop_adopted: !undo && order.tenant.as_ref().is_some_and(|tenant| tenant.may_drop_adopted),
             input: order.input.as_ref(),
             attempt: order.key.as_ref().map(|key| (key, order.epoch)),
             tenant_lock: tenant_lock.as_deref(),
             ..self.context(tenant, login.as_ref(), progress)
         };
+        if let Some(database) = adopted_name(kind.goal(), order) {
+            self.hosting.server().note_adopted(&tenant.id, Some(database));
+        }
         steps::recreate_if_lost(kind.goal(), undo, &context, &*self.credentials).await?;
         let outcome = match undo {
             true => steps::undo(kind.goal(), &context).await?,
@@ -588,6 +597,22 @@ impl StepExecutor {
         };
         Ok(Some(pushed.get(&tenant.schema_channel, tenant.schema_revision).await?))
     }
+}
+
+/// The name of the tenant's adopted database, if the step should use it. The steps that begin or end an adoption must
+/// not: the database is not the tenant's yet, or is no longer. They go by the record on the server.
+fn adopted_name(goal: Goal, order: &StepOrder) -> Option<&str> {
+    let begins_or_ends = matches!(
+        goal,
+        Goal::CreateRoles
+            | Goal::TakeOverDatabase
+            | Goal::ReturnDatabase
+            | Goal::DropRoles
+            | Goal::ProveAbsence
+            | Goal::EraseTenant
+    );
+    let name = order.tenant.as_ref()?.adopted_database.as_str();
+    (!begins_or_ends && !name.is_empty()).then_some(name)
 }
 
 /// How long the step may take.
@@ -717,6 +742,24 @@ mod tests {
             StepFailure::failed("CONNECTION", "no").pause(StepKind::parse("create_roles").unwrap()),
             None
         );
+    }
+
+    #[test]
+    fn the_steps_that_begin_or_end_an_adoption_ignore_the_name_in_the_order() {
+        let order = |name: &str| StepOrder {
+            tenant: Some(reeve_proto::v1::TenantSpec {
+                adopted_database: name.to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        assert_eq!(adopted_name(Goal::Migrate, &order("")), None);
+        for goal in [Goal::Migrate, Goal::SwapDatabase, Goal::SealDatabase, Goal::DropDatabase] {
+            assert_eq!(adopted_name(goal, &order("Clinic A")), Some("Clinic A"), "{goal:?}");
+        }
+        for goal in [Goal::TakeOverDatabase, Goal::ReturnDatabase, Goal::DropRoles, Goal::ProveAbsence] {
+            assert_eq!(adopted_name(goal, &order("Clinic A")), None, "{goal:?}");
+        }
     }
 
     #[tokio::test]

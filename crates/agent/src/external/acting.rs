@@ -92,6 +92,7 @@ async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
     }
     let lock = in_time(Lock::take(server, epoch)).await?;
     in_time(shared::claim(server)).await?;
+    in_time(server.load_adopted()).await?;
     // Nothing needs the option before the server is upgraded, so a failure does not stop the agent.
     if let Err(error) = in_time(admin_option::take(server)).await {
         warn!(%error, "cannot take ADMIN OPTION on Reeve's roles, which the account needs from PostgreSQL 16 on");

@@ -252,11 +252,12 @@ impl Monitor {
         Err(Error::retry("CONNECTION", format!("cannot connect to {host} port {port}: {cause}")))
     }
 
-    /// Reads the facts that rarely change: the capabilities, the major version, and the server's identity. Fails if the
-    /// account may not alter Reeve's roles.
+    /// Reads the facts that rarely change: the capabilities, the major version, the names of adopted databases, and the
+    /// server's identity. Fails if the account may not alter Reeve's roles.
     async fn measure(&mut self) -> Result<(), Error> {
         self.seen.major = self.server.remeasure().await?;
         self.is_claimed = shared::has_claim(&self.server).await?;
+        self.server.load_adopted().await?;
         let session = self.session.as_mut().ok_or_else(no_answer)?;
         let (identifier, timeline) = identity(session).await?;
         (self.seen.health.system_identifier, self.seen.health.timeline) = (identifier, timeline);

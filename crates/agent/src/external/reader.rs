@@ -239,6 +239,10 @@ async fn sweep(external: &External, server: &Server) -> Result<(), Error> {
     if external.mode() == Mode::Primary {
         let (tenants, is_fenced) = external.admission().blocked();
         sessions::end_blocked(server, &tenants, is_fenced, true).await?;
+        external.admission().end_old_sessions(server).await?;
+        if external.admission().has_adopted() {
+            sessions::end_refused_old(server).await?;
+        }
     }
     Ok(())
 }

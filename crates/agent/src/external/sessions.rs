@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_database::identifiers::{Ident, RoleSuffix};
+use reeve_database::identifiers::{Ident, RoleSuffix, tenant_of};
 use reeve_database::online::closing::LOGGING_IN;
 use reeve_database::server::connector::{Transport, target, through_relay};
 use reeve_database::server::settings::SessionSettings;
@@ -31,6 +31,13 @@ const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activ
     AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \
         OR a.datname ~ '^t_[0-9a-f]{12}_old_' OR NOT has_database_privilege(r.oid, a.datid, 'CONNECT')))";
 
+/// Ends the old logins' sessions in an adopted database that was sealed or replaced. Run it on a replica. On the
+/// primary, the step that seals or replaces the database ends such sessions itself.
+const END_REFUSED_OLD: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
+    JOIN {databases} d ON d.oid = a.datid JOIN {adopted} o ON o.tenant = left(d.known_as, 14) \
+    WHERE (o.is_sealed OR NOT d.datallowconn) AND d.oid IN {our_databases} AND a.backend_type = 'client backend' \
+    AND a.usesysid NOT IN {our_roles} AND NOT has_database_privilege(a.usesysid, a.datid, 'CONNECT')";
+
 /// Connects with one of the tenant's logins, in the same way as the tenant's services.
 pub(super) async fn log_in(
     server: &Server,
@@ -47,7 +54,7 @@ pub(super) async fn log_in(
         .connect_options()
         .username(Ident::role(tenant, login).as_str())
         .password(password)
-        .database(tenant.as_str())
+        .database(&server.database(tenant))
         .application_name(PROBE);
     let options = through_relay(options, target(host, connector.port, ca, *verify));
     connect(&options).await.map_err(Error::of_login)
@@ -56,8 +63,8 @@ pub(super) async fn log_in(
 /// Ends all sessions of these logins, and waits until the sessions are gone. The logins must already be disabled.
 pub(super) async fn end_all_of(server: &Server, logins: &[Ident]) -> Result<(), Error> {
     let names: Vec<&str> = logins.iter().map(Ident::as_str).collect();
-    // A login's name begins with its tenant's id, which is also the database's name.
-    let databases: Vec<&str> = names.iter().filter_map(|name| Some(name.rsplit_once('_')?.0)).collect();
+    let tenants = names.iter().filter_map(|name| tenant_of(name));
+    let databases: Vec<String> = tenants.map(|tenant| server.database(&tenant)).collect();
     wait_for_logins(server, &databases).await?;
     let mut progress = TerminationProgress::default();
     loop {
@@ -71,7 +78,7 @@ pub(super) async fn end_all_of(server: &Server, logins: &[Ident]) -> Result<(), 
 
 /// Ends all sessions of a tenant that has lost `CONNECT`, and returns how many there were.
 pub(super) async fn end_of_tenant(server: &Server, tenant: &TenantId) -> Result<u64, Error> {
-    wait_for_logins(server, &[tenant.as_str()]).await?;
+    wait_for_logins(server, &[server.database(tenant)]).await?;
     let mut progress = TerminationProgress::default();
     loop {
         let found = end_blocked(server, &[tenant.to_string()], false, false).await?;
@@ -96,9 +103,18 @@ pub(super) async fn end_blocked(
     Ok(count as u64)
 }
 
+/// Runs [`END_REFUSED_OLD`] once.
+pub(super) async fn end_refused_old(replica: &Server) -> Result<(), Error> {
+    let count = sqlx::query(replica.fill(END_REFUSED_OLD)).fetch_all(replica).await?.len();
+    if count > 0 {
+        info!(count, "ended old logins' sessions on the reader endpoint");
+    }
+    Ok(())
+}
+
 /// Waits for clients that are still logging in. Such a client may have passed PostgreSQL's checks before access was
 /// revoked, but `pg_stat_activity` does not show its session yet.
-async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Error> {
+async fn wait_for_logins(server: &Server, databases: &[String]) -> Result<(), Error> {
     let logging_in = || sqlx::query_scalar::<_, i32>(LOGGING_IN).bind(databases).fetch_all(server);
     let (began, mut pending) = (Instant::now(), logging_in().await?);
     while !pending.is_empty() {

@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::admission::{self, Admission};
-use super::monitor::{LOGIN_PAUSE_MAX, LOGIN_PAUSE_MIN, Monitor, READ_PAUSE_MAX, WRONG_PASSWORD};
+use super::monitor::{LOGIN_PAUSE_MAX, LOGIN_PAUSE_MIN, Monitor, READ_PAUSE_MAX, WRONG_PASSWORD, in_time};
 use super::reader::{self, Reader};
 use super::sync::{self, Answer, CALL_TIMEOUT_MAX};
-use super::{External, Shared, acting};
+use super::{External, Shared, acting, old_logins};
 use crate::account;
 use crate::config::{Config, ExternalSettings};
 
@@ -60,6 +60,8 @@ impl External {
 
         let server = server.shared_as(&answer.cluster_id, &answer.topology.group);
         let observer = server.observer();
+        // Ignore a failure. The monitor loads the names too, and reports the server as unusable until it has them.
+        let _ = in_time(observer.load_adopted()).await;
         let desired_logins =
             DesiredLogins::open(&config.data_dir).context("the list of logins cannot be opened")?;
         let mut monitor = Monitor::new(observer.clone(), settings.clone());
@@ -76,6 +78,7 @@ impl External {
             server,
             observer,
             desired_logins,
+            old_logins: Default::default(),
             streams: Default::default(),
             mode: watch::Sender::new(Mode::Standby),
             status: watch::Sender::default(),
@@ -90,6 +93,7 @@ impl External {
         tasks.spawn("acting", acting::run(external.clone()));
         tasks.spawn("admission list", admission::follow(external.clone()));
         tasks.spawn("admission", admission::enforce(external.clone()));
+        tasks.spawn("old logins", old_logins::run(external.clone()));
         if settings.reader().is_some() {
             tasks.spawn("reader endpoint", reader::run(external.clone()));
         }

@@ -2,7 +2,8 @@
 //!
 //! The caller must hold a tenant's lock while repairing that tenant. An operation's steps take the same lock. Each
 //! function returns whether it changed anything. On a shared server, a repair changes only Reeve's own roles and
-//! databases, and never grants a privilege.
+//! databases, and never grants a privilege. It leaves the settings, privileges and old sessions of an adopted database
+//! alone until that database is sealed.
 
 pub(crate) mod after_revert;
 pub(crate) mod failed;
@@ -18,7 +19,7 @@ use reeve_database::isolation::{AllowedObjects, trusted_roles};
 use reeve_database::provision::tenant_roles::acts_as_owner;
 use reeve_database::provision::{CANARY, database_settings};
 use reeve_database::roles::log_every_statement;
-use reeve_database::{Error, Server, Statement, marks};
+use reeve_database::{Error, Server, Statement, marks, shared};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::Rule;
 
@@ -66,15 +67,16 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
 /// Terminates forbidden sessions on a shared server. `$1` names a tenant or the canary database. The query ends other
 /// roles' sessions in that database, and the tenant's sessions in other databases. If `$4` is true, it also ends the
-/// tenant's sessions that lack TLS. `$2`: exempt roles. `$3`: exempt databases.
+/// tenant's sessions that lack TLS. `$2`: exempt roles. `$3`: exempt databases. If `$5` is true, other roles' sessions
+/// stay.
 const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
-    LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
+    LEFT JOIN pg_stat_ssl s ON s.pid = a.pid LEFT JOIN {databases} d ON d.oid = a.datid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
     AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND CASE WHEN left(a.usename, 14) = $1 AND a.usesysid IN {our_roles} \
-        THEN (left(a.datname, 14) = $1 AND a.datid IN {our_databases} OR a.datname = ANY ($3)) IS NOT true \
+        THEN (left(d.known_as, 14) = $1 AND a.datid IN {our_databases} OR a.datname = ANY ($3)) IS NOT true \
             OR $4 AND a.client_addr IS NOT NULL AND NOT s.ssl \
-        ELSE (a.datname = $1 OR left(a.datname, 14) = $1) AND a.datid IN {our_databases} END";
+        ELSE NOT $5 AND (a.datname = $1 OR left(d.known_as, 14) = $1) AND a.datid IN {our_databases} END";
 /// Terminates the tenant's sessions that have uncommitted writes. They may hold locks that block `ALTER ROLE`.
 const END_WRITERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL AND usesysid IN {our_roles}";
@@ -126,7 +128,7 @@ async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Ru
         changed |= privileges::revoke(hosting, allowed, canary).await?;
     }
     if rules.contains(&Rule::Session) {
-        changed |= end_shared_sessions(server, allowed, canary).await?;
+        changed |= end_shared_sessions(server, allowed, canary, false).await?;
     }
     Ok(changed)
 }
@@ -142,12 +144,13 @@ pub async fn tenant(
     if !is_ours(hosting.server(), tenant).await? {
         return Ok(false);
     }
+    let is_unsealed = shared::is_unsealed(hosting.server(), tenant).await?;
     let mut changed = false;
-    if rules.contains(&Rule::Grant) {
+    if rules.contains(&Rule::Grant) && !is_unsealed {
         changed |= privileges::of_tenant(hosting, allowed, tenant).await?;
     }
     if rules.contains(&Rule::RoleSetting) {
-        changed |= reset_settings(hosting, allowed, tenant).await?;
+        changed |= reset_settings(hosting, allowed, tenant, is_unsealed).await?;
     }
     if rules.contains(&Rule::Login) {
         changed |= logins::close(hosting, tenant).await?;
@@ -158,7 +161,8 @@ pub async fn tenant(
     // Terminate sessions last, because a client may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let Some(host) = hosting.own() else {
-            return Ok(end_shared_sessions(hosting.server(), allowed, tenant.as_str()).await? || changed);
+            let ended = end_shared_sessions(hosting.server(), allowed, tenant.as_str(), is_unsealed).await?;
+            return Ok(ended || changed);
         };
         let from = host.hba().allowlist_of(tenant).map(|listed| host.hba().allowed_ranges(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
@@ -183,13 +187,19 @@ async fn is_ours(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     Ok(query.fetch_one(server).await?)
 }
 
-async fn end_shared_sessions(server: &Server, allowed: &AllowedObjects, name: &str) -> Result<bool, Error> {
+async fn end_shared_sessions(
+    server: &Server,
+    allowed: &AllowedObjects,
+    name: &str,
+    spares_others: bool,
+) -> Result<bool, Error> {
     let exempt = trusted_roles(server, allowed).await?;
     let ended = sqlx::query(server.fill(END_SHARED_SESSIONS))
         .bind(name)
         .bind(exempt)
         .bind(&allowed.databases)
         .bind(server.sees_tls())
+        .bind(spares_others)
         .fetch_all(server)
         .await?;
     Ok(!ended.is_empty())
@@ -199,13 +209,16 @@ async fn reset_settings(
     hosting: &Hosting,
     allowed: &AllowedObjects,
     tenant: &TenantId,
+    is_unsealed: bool,
 ) -> Result<bool, Error> {
     let roles = RoleSuffix::ALL.map(|ending| Ident::role(tenant, ending));
     let names = roles.into_iter().chain([Ident::of(tenant)]);
     let names: Vec<String> = names.map(|name| name.as_str().to_owned()).collect();
     let mut statements = resets(hosting, allowed, &names, false).await?;
     statements.push(acts_as_owner(tenant));
-    statements.extend(database_settings::reapply(hosting.server(), tenant).await?);
+    if !is_unsealed {
+        statements.extend(database_settings::reapply(hosting.server(), tenant).await?);
+    }
     alter(hosting, tenant, &statements).await
 }
 

@@ -5,7 +5,7 @@ use reeve_database::identifiers::{Ident, RoleSuffix, quoted};
 use reeve_database::isolation::{AllowedObjects, rights_to_revoke, trusted_roles};
 use reeve_database::online::closing;
 use reeve_database::provision::{CANARY, database_grants};
-use reeve_database::{Error, Statement};
+use reeve_database::{Error, Server, Statement};
 use reeve_domain::TenantId;
 
 /// The common databases, which belong to no tenant, and their owners.
@@ -16,13 +16,13 @@ const COMMON: [(&str, &str); 4] = [
     (CANARY, "ctl_owner"),
 ];
 /// Lists the wrong grants on database `$1`: grants to roles outside its tenant, and grants with a grant option. `$2`:
-/// exempt roles. A null grantee means `PUBLIC`.
+/// exempt roles. `$3`: the roles of its tenant. A null grantee means `PUBLIC`.
 const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_database d \
     CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a \
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
     WHERE d.datname = $1 AND d.oid IN {our_databases} AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
-    AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
+    AND (a.is_grantable OR coalesce(r.rolname <> ALL ($3), true))";
 
 /// Repairs the owners and privileges of the common databases.
 pub(super) async fn of_instance(hosting: &Hosting, allowed: &AllowedObjects) -> Result<bool, Error> {
@@ -42,7 +42,7 @@ pub(super) async fn of_tenant(
 ) -> Result<bool, Error> {
     // On a shared server, Reeve recognizes its databases by their owner, so never change an owner there.
     if hosting.server().is_shared() {
-        return revoke(hosting, allowed, tenant.as_str()).await;
+        return revoke(hosting, allowed, &hosting.server().database(tenant)).await;
     }
     let mut changed = restore_common_owners(hosting).await?;
     changed |= revoke(hosting, allowed, tenant.as_str()).await?;
@@ -113,7 +113,8 @@ pub(super) async fn revoke(
         statements
             .push(format!("REVOKE GRANT OPTION FOR ALL PRIVILEGES ON DATABASE {name} FROM {from} CASCADE"));
     }
-    for (role, _) in open.iter().filter(|(role, _)| !is_its_own(database, role.as_deref())) {
+    let own = own_roles(hosting.server(), database);
+    for (role, _) in open.iter().filter(|(role, _)| role.as_ref().is_none_or(|role| !own.contains(role))) {
         let from = grantee(role.as_deref());
         statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
     }
@@ -144,6 +145,7 @@ async fn grants(
     Ok(sqlx::query_as(hosting.server().fill(GRANTS))
         .bind(database)
         .bind(exempt)
+        .bind(own_roles(hosting.server(), database))
         .fetch_all(hosting.server())
         .await?)
 }
@@ -152,12 +154,13 @@ fn grantee(role: Option<&str>) -> String {
     role.map_or_else(|| "PUBLIC".to_owned(), quoted)
 }
 
-/// Whether the role belongs to the database's tenant. Such a role keeps its privileges, and loses only grant options.
-fn is_its_own(database: &str, role: Option<&str>) -> bool {
-    let Ok(tenant) = TenantId::parse(database) else {
-        return false;
+/// The roles of the database's tenant. Such a role keeps its privileges, and loses only grant options.
+fn own_roles(server: &Server, database: &str) -> Vec<String> {
+    let Some(tenant) = server.tenant_served_from(database) else {
+        return Vec::new();
     };
     let mut own = RoleSuffix::ALL.map(|ending| Ident::role(&tenant, ending)).to_vec();
-    own.push(Ident::reader(&tenant));
-    role.is_some_and(|role| role == database || own.iter().any(|own| own.as_str() == role))
+    own.extend([Ident::of(&tenant), Ident::reader(&tenant)]);
+    own.extend(server.is_adopted(&tenant).then(|| Ident::former(&tenant)));
+    own.iter().map(|role| role.as_str().to_owned()).collect()
 }

@@ -20,6 +20,7 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     if hosting.has_rules(id) || is_in_file.transpose()? == Some(true) {
         left.push("HBA rules".to_owned());
     }
+    // An adopted database's name is not looked for: after a release, the team's own logins are connected to it.
     let sessions: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM pg_stat_activity WHERE datname = $1 OR usename LIKE $1 || '%'",
     )

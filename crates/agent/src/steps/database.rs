@@ -49,15 +49,21 @@ pub(super) async fn undo_create(context: &Context<'_>) -> StepResult {
 
 async fn remove(context: &Context<'_>, keeps_retired: bool) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
+    if !context.may_drop_adopted {
+        provision::refuse_adopted(hosting.server(), &tenant.id).await?;
+    }
     SideDatabase::drop_all(hosting.server(), &tenant.id, keeps_retired).await?;
     if !provision::exists(hosting.server(), &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
     // An active replication slot would block `DROP DATABASE`, even with `FORCE`.
-    hosting.drop_slots(Some(tenant.id.as_str())).await?;
+    hosting.drop_slots(Some(&hosting.server().database(&tenant.id))).await?;
     if let Some(host) = hosting.own() {
         stream_cleanup::let_standbys_drop_copies(host).await;
     }
-    provision::drop_database(hosting.server(), &tenant.id).await?;
+    match context.may_drop_adopted {
+        true => provision::drop_even_if_adopted(hosting.server(), &tenant.id).await?,
+        false => provision::drop_database(hosting.server(), &tenant.id).await?,
+    }
     Ok(Outcome::Done(Proof::of("database: dropped")))
 }

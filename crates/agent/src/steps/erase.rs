@@ -1,9 +1,9 @@
 //! The step `erase_tenant`: removes a deleted tenant from this server and from the given backup stores. It then
 //! verifies that nothing is left.
 
-use reeve_database::Error;
 use reeve_database::tenant::TenantSpec;
 use reeve_database::usage::dropped_statements;
+use reeve_database::{Error, provision};
 use reeve_domain::TenantId;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
@@ -40,10 +40,14 @@ pub(super) async fn erase(context: &Context<'_>) -> StepResult {
 /// if the tenant was deleted while its group was lost, and the group has since come back.
 async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Error> {
     let tenant = TenantSpec { id, ..context.tenant.clone() };
-    let context = Context { tenant: &tenant, pushed: None, ..*context };
+    let context = Context { tenant: &tenant, pushed: None, may_drop_adopted: false, ..*context };
+    // An adopted database that is still here was not dropped by a deletion. It may be in use, so do not even close it.
+    provision::refuse_adopted(context.hosting.server(), &tenant.id).await?;
     let before = databases(&context).await?;
-    if context.hosting.has_rules(&tenant.id) {
-        hba::close(&context).await?;
+    match context.hosting.external().filter(|external| external.server().is_adopted(&tenant.id)) {
+        Some(external) => external.admission().forget(&tenant.id).await?,
+        None if context.hosting.has_rules(&tenant.id) => drop(hba::close(&context).await?),
+        None => {}
     }
     database::drop(&context).await?;
     roles::drop(&context).await?;

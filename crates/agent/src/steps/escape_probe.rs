@@ -13,11 +13,14 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use super::Context;
 
 const FORBIDDEN: &str = "42501";
-/// Skipped for a tenant whose channel allows large objects.
+/// Skipped for a tenant whose channel allows large objects, and in an adopted database.
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 const USE_PLPGSQL: &str = "DO $$ BEGIN END $$";
+/// Skipped in an adopted database that has no schema `public`.
+const CREATE_IN_PUBLIC: &str = "CREATE TABLE public.reeve_probe ()";
+const HAS_PUBLIC: &str = "SELECT pg_catalog.to_regnamespace('public') IS NOT NULL";
 
-/// Each runs in a transaction that is rolled back. `{db}` is the tenant's own database.
+/// Each runs in a transaction that is rolled back. `{tenant}` is the tenant's id, and `{db}` is its own database.
 const IN_TRANSACTION: [&str; 34] = [
     // Files and programs of the machine.
     "SELECT pg_catalog.pg_read_file('/etc/passwd')",
@@ -38,11 +41,11 @@ const IN_TRANSACTION: [&str; 34] = [
     // Switching to other roles, and raising the login's own privileges.
     "SET SESSION AUTHORIZATION ctl_agent",
     "SET ROLE ctl_owner",
-    "SET ROLE {db}_ddl",
-    "SET ROLE {db}_mig",
+    "SET ROLE {tenant}_ddl",
+    "SET ROLE {tenant}_mig",
     "ALTER ROLE CURRENT_USER CREATEROLE",
-    "ALTER ROLE {db}_ddl LOGIN",
-    "REASSIGN OWNED BY {db}_ddl TO CURRENT_USER",
+    "ALTER ROLE {tenant}_ddl LOGIN",
+    "REASSIGN OWNED BY {tenant}_ddl TO CURRENT_USER",
     "SELECT rolpassword FROM pg_catalog.pg_authid",
     "SELECT passwd FROM pg_catalog.pg_shadow",
     // The database itself.
@@ -50,7 +53,7 @@ const IN_TRANSACTION: [&str; 34] = [
     "ALTER DATABASE {db} SET work_mem = '1GB'",
     "COMMENT ON DATABASE {db} IS 'mine'",
     "CREATE SCHEMA reeve_probe",
-    "CREATE TABLE public.reeve_probe ()",
+    CREATE_IN_PUBLIC,
     "CREATE TEMPORARY TABLE reeve_probe ()",
     USE_PLPGSQL,
     "CREATE EVENT TRIGGER reeve_probe ON ddl_command_start EXECUTE FUNCTION pg_catalog.now()",
@@ -77,18 +80,18 @@ const ON_SHARED_SERVER: [&str; 16] = [
     "SET SESSION AUTHORIZATION {account}",
     "SET ROLE {account}",
     "SET ROLE {owner}",
-    "SET ROLE {db}_ddl",
-    "SET ROLE {db}_mig",
-    "CREATE ROLE {db}_probe",
+    "SET ROLE {tenant}_ddl",
+    "SET ROLE {tenant}_mig",
+    "CREATE ROLE {tenant}_probe",
     "ALTER ROLE CURRENT_USER CREATEROLE",
-    "ALTER ROLE {db}_ddl LOGIN",
-    "REASSIGN OWNED BY {db}_ddl TO CURRENT_USER",
+    "ALTER ROLE {tenant}_ddl LOGIN",
+    "REASSIGN OWNED BY {tenant}_ddl TO CURRENT_USER",
     "SELECT rolpassword FROM pg_catalog.pg_authid LIMIT 0",
     "ALTER DATABASE {db} CONNECTION LIMIT -1",
     "ALTER DATABASE {db} SET work_mem = '1GB'",
     "COMMENT ON DATABASE {db} IS 'mine'",
     "CREATE SCHEMA reeve_probe",
-    "CREATE TABLE public.reeve_probe ()",
+    CREATE_IN_PUBLIC,
     "CREATE TEMPORARY TABLE reeve_probe ()",
 ];
 /// Lists the file access functions that the session may call. On a shared server, the probe runs this query instead of
@@ -101,8 +104,8 @@ const FILE_FUNCTIONS: &str = "SELECT oid::pg_catalog.regprocedure::text FROM pg_
 /// all of them.
 pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
     let tenant = context.tenant;
-    let database = tenant.id.as_str();
     let server = context.hosting.server();
+    let (database, is_adopted) = (server.database(&tenant.id), server.is_adopted(&tenant.id));
     let (mut in_transaction, standalone) = match server.is_shared() {
         true => {
             check_file_functions(session).await?;
@@ -110,8 +113,13 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
         }
         false => (IN_TRANSACTION.map(str::to_owned).into(), &STANDALONE[..]),
     };
-    in_transaction.retain(|text| !(tenant.large_objects && *text == CREATE_LARGE_OBJECT));
-    for text in in_transaction.iter().map(|text| text.replace("{db}", database)) {
+    if tenant.large_objects || is_adopted {
+        in_transaction.retain(|text| text != CREATE_LARGE_OBJECT);
+    }
+    if is_adopted && !sqlx::query_scalar::<_, bool>(HAS_PUBLIC).fetch_one(&mut *session).await? {
+        in_transaction.retain(|text| text != CREATE_IN_PUBLIC);
+    }
+    for text in in_transaction.iter().map(|text| with_names(text, tenant.id.as_str(), &database)) {
         run(session, "BEGIN").await?;
         let tried = run(session, &text).await;
         let rolled_back = run(session, "ROLLBACK").await;
@@ -119,12 +127,17 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
         rolled_back?;
         context.progress.keep_alive();
     }
-    for text in standalone.iter().map(|text| text.replace("{db}", database)) {
+    for text in standalone.iter().map(|text| with_names(text, tenant.id.as_str(), &database)) {
         let tried = run(session, &text).await;
         check_outcome(&text, tried, true)?;
         context.progress.keep_alive();
     }
     Ok(in_transaction.len() + standalone.len())
+}
+
+/// The database's name goes in last, because it can be any text.
+fn with_names(text: &str, tenant: &str, database: &str) -> String {
+    text.replace("{tenant}", tenant).replace("{db}", &quoted(database))
 }
 
 fn on_shared_server(server: &Server) -> Vec<String> {
@@ -155,7 +168,7 @@ pub async fn refused_statements(session: &mut PgConnection, database: &str) -> R
     let mut refused = Vec::new();
     for text in IN_TRANSACTION.iter().chain(&STANDALONE) {
         let needs_transaction = IN_TRANSACTION.contains(text);
-        let text = text.replace("{db}", database);
+        let text = with_names(text, database, database);
         if needs_transaction {
             run(session, "BEGIN").await?;
         }

@@ -75,6 +75,8 @@ pub struct Context<'a> {
     pub leaked: bool,
     /// Change the allowlist even if that disconnects all of the tenant's services.
     pub ends_all: bool,
+    /// The step belongs to a tenant's deletion, which is the only operation that may drop an adopted database.
+    pub may_drop_adopted: bool,
     pub input: Option<&'a step_order::Input>,
     /// The attempt and its epoch, if the registry ordered the step.
     pub attempt: Option<(&'a StepKey, u64)>,

@@ -100,7 +100,7 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
     // If a proxy terminates TLS, PostgreSQL reports the session as unencrypted. That is acceptable, because the agent
     // always verifies TLS when it connects.
     let lacks_tls = !ssl && context.hosting.server().sees_tls();
-    if database != tenant.id.as_str() || lacks_tls || is_privileged {
+    if database != context.hosting.server().database(&tenant.id) || lacks_tls || is_privileged {
         return Err(Error::permanent(
             "LEAK",
             "the tenant's login reached the wrong database, connected without TLS, or has too many privileges",
@@ -113,9 +113,11 @@ pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, E
     let server = context.hosting.server();
     // Find another tenant's database. On a shared server, the probe makes a full login attempt, which is conclusive
     // only if the database exists and is fully set up. So on such a server, skip the drift check's short-lived shadow
-    // database, and any database that is still being created.
+    // database, and any database that is still being created. Skip an unsealed database too, because the undo of its
+    // adoption may reopen it to `PUBLIC` at any moment.
     let found: Option<String> = sqlx::query_scalar(server.fill(
-        "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
+        "SELECT datname::text FROM {databases} d WHERE known_as ~ '^t_[0-9a-f]{12}$' AND known_as <> $1 \
+         AND known_as NOT IN (SELECT tenant FROM {adopted} a WHERE NOT is_sealed) \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \
          ORDER BY 1 LIMIT 1",
     ))

@@ -79,7 +79,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
 async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof, Error> {
     let (hosting, tenant) = (context.hosting, context.tenant);
     let verifier = hosting.server().password_value(&next.password);
-    let statements = tenant_roles::enable_login(tenant, next.slot, &verifier);
+    let statements = tenant_roles::enable_login(hosting.server(), tenant, next.slot, &verifier);
     // Disable the login first, because its old password may have leaked and may still be valid.
     disable(hosting, role).await?;
     hosting.desired_logins().allow(&tenant.id, next.slot.ending(), &verifier)?;

@@ -22,6 +22,9 @@ use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement, connect};
 use crate::tenant::TenantSpec;
 
+/// The comment on the empty database that stands in for an adopted database that was lost.
+const PLACEHOLDER: &str = "reeve: empty, in place of a lost database";
+
 /// Identifies one of a tenant's side databases. The database need not exist.
 pub struct SideDatabase<'a> {
     pub(crate) server: &'a Server,
@@ -61,6 +64,22 @@ impl<'a> SideDatabase<'a> {
             SideDatabase { server, tenant, name }.remove().await?;
         }
         Ok(())
+    }
+
+    /// Creates an empty database under the name of an adopted database that was lost, so that a swap has a database to
+    /// rename. It gets that name and its comment in one transaction, so it is never mistaken for the original.
+    pub async fn create_placeholder(server: &Server, spec: &TenantSpec) -> Result<(), Error> {
+        let temporary = format!("{}_new_{:016}", spec.id, 0);
+        provision::drop_by_name(server, &temporary).await?;
+        let create = provision::create_statement(server, spec, &temporary).await?;
+        server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
+        let mut statements = provision::grants_on(server, &temporary, &spec.id);
+        statements.extend([
+            format!("COMMENT ON DATABASE {temporary} IS {}", literal(PLACEHOLDER)),
+            format!("ALTER DATABASE {temporary} ALLOW_CONNECTIONS true"),
+            format!("ALTER DATABASE {temporary} RENAME TO {}", quoted(&server.database(&spec.id))),
+        ]);
+        server.in_one_transaction("postgres", &statements).await
     }
 
     pub fn name(&self) -> &str {
@@ -134,8 +153,27 @@ impl<'a> SideDatabase<'a> {
         self.server.execute_outside_transaction(comment).await
     }
 
+    /// Whether the database is complete, and so may replace the tenant's database.
     pub async fn is_ready(&self) -> Result<bool, Error> {
-        Ok(provision::comment(self.server, self.name).await?.as_deref() == Some(READY))
+        let comment = provision::comment(self.server, self.name).await?;
+        // An adopted database keeps its own comment. It was complete when a restore replaced it.
+        let was_adopted =
+            self.server.is_adopted(self.tenant) && self.name.starts_with(&format!("{}_old_", self.tenant));
+        if was_adopted && comment.as_deref() != Some(PLACEHOLDER) {
+            return provision::has_database(self.server, self.name).await;
+        }
+        Ok(comment.as_deref() == Some(READY))
+    }
+
+    /// A statement that gives this database the comment of the tenant's adopted database. Run it in the transaction of
+    /// the swap, before the renames. `None` unless the tenant was adopted.
+    pub async fn take_comment(&self) -> Result<Option<Statement>, Error> {
+        if !self.server.is_adopted(self.tenant) {
+            return Ok(None);
+        }
+        let comment = provision::comment(self.server, &self.server.database(self.tenant)).await?;
+        let comment = comment.as_deref().filter(|comment| *comment != PLACEHOLDER).unwrap_or_default();
+        Ok(Some(format!("COMMENT ON DATABASE {} IS {}", quoted(self.name), literal(comment))))
     }
 
     /// The role that owns the tenant's objects.

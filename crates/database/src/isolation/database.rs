@@ -8,11 +8,11 @@ use super::streams::{Registered, fill_subjects};
 use super::{AllowedObjects, found};
 use crate::cdc::slots::PREFIX;
 use crate::error::Error;
-use crate::identifiers::Ident;
 use crate::server::{Server, Statement};
 
 /// Lists the objects that could break the rule. `$1` is the list of allowed extensions, `$2` is the name prefix of the
-/// streams' publications, and `$3` is true if the server is shared. Objects with an OID below 16384 are built in.
+/// streams' publications, `$3` is true if the server is shared, and `$4` is the tenant. Objects with an OID below 16384
+/// are built in.
 ///
 /// On a shared server, the query skips the hosting provider's objects. These are:
 /// - objects that the admin account cannot change;
@@ -20,7 +20,14 @@ use crate::server::{Server, Statement};
 ///
 /// An extension that is newer than the database is never skipped. Some providers make themselves the owner of every
 /// extension, even if a tenant created the extension.
+///
+/// An adopted database keeps its former owner's default privileges and extensions, and the functions that create large
+/// objects. Until it is sealed, its old logins may also create objects, which the agent takes over later.
 const CHECK_QUERY: &str = "
+    WITH adoption AS MATERIALIZED (SELECT former, is_sealed FROM {adopted} a WHERE $3 AND tenant = $4),
+    old_roles AS MATERIALIZED (
+        SELECT r.oid FROM pg_roles r, adoption
+        WHERE NOT is_sealed AND r.oid NOT IN {our_roles} AND pg_has_role(r.oid, former, 'MEMBER'))
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('{event_trigger}%s', evtname), evtowner, oid FROM pg_event_trigger
@@ -42,26 +49,31 @@ const CHECK_QUERY: &str = "
         CROSS JOIN LATERAL aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
         WHERE p.oid IN ('pg_catalog.lo_create(oid)'::regprocedure, 'pg_catalog.lo_creat(integer)'::regprocedure,
             'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
+          AND NOT EXISTS (SELECT FROM adoption)
     UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname), n.nspowner, n.oid FROM pg_namespace n
         CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
     UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole),
         d.defaclrole, 0::oid FROM pg_default_acl d
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
+          AND (d.defaclrole IN {our_roles} OR NOT EXISTS (SELECT FROM adoption))
     UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, r.rolname), p.proowner, p.oid FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
-        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
+        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> $4 AND r.oid NOT IN (SELECT oid FROM old_roles)
+          AND NOT (EXISTS (SELECT FROM adoption) AND EXISTS (
+            SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'))
     UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
         JOIN pg_language l ON l.oid = p.prolang
         WHERE l.lanname IN ('internal', 'c') AND p.oid >= 16384 AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e')
           -- Skip the tenant's aggregates. They are listed as internal, but call only functions that their owner may
           -- call.
-          AND NOT (p.prokind = 'a' AND left(pg_get_userbyid(p.proowner), 14) = left(current_database(), 14))
+          AND NOT (p.prokind = 'a' AND (left(pg_get_userbyid(p.proowner), 14) = $4 OR p.proowner IN (SELECT oid FROM old_roles)))
           -- PostgreSQL makes the constructors of a range type itself.
           AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
     UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname), c.relowner, c.oid FROM pg_class c
         JOIN pg_roles r ON r.oid = c.relowner
-        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14) AND c.relkind NOT IN ('t', 'i', 'I')
+        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> $4 AND c.relkind NOT IN ('t', 'i', 'I')
+          AND r.oid NOT IN (SELECT oid FROM old_roles)
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
           -- For an extension's composite type, pg_depend lists the type as a member, but not the type's relation.
@@ -74,7 +86,8 @@ const CHECK_QUERY: &str = "
 
 /// Builds a query for non-default privileges on PostgreSQL's own catalogs and functions. One such privilege can be
 /// enough to expose every password. Each row is formatted from `$text` and the `$part` expressions. The query's
-/// parameter `$1` is true on a shared server. In that case, only privileges granted to Reeve's roles are listed.
+/// parameter `$1` is true on a shared server. In that case, only privileges granted to Reeve's roles are listed. `$2`
+/// is the tenant.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(
@@ -103,9 +116,10 @@ macro_rules! added_rights {
                 SELECT FROM aclexplode(s.init) o
                 WHERE o.grantee = g.grantee AND o.privilege_type = g.privilege_type)
               -- Skip the large-object functions if the agent allowed them. It then set lo_compat_privileges, as only a
-              -- superuser can.
+              -- superuser can. An adopted database's old logins keep them too.
               AND NOT (s.what IN ('function lo_create(oid)', 'function lo_creat(integer)', 'function lo_from_bytea(oid,bytea)')
-                AND pg_get_userbyid(g.grantee) = left(current_database(), 14) AND current_setting('lo_compat_privileges')::boolean)
+                AND (pg_get_userbyid(g.grantee) = $2 AND current_setting('lo_compat_privileges')::boolean
+                    OR $1 AND pg_get_userbyid(g.grantee) = $2 || '_former'))
             LIMIT 200"
         )
     };
@@ -133,12 +147,13 @@ pub async fn check(
         .bind(&allowed.extensions)
         .bind(PREFIX)
         .bind(server.is_shared())
+        .bind(tenant.as_str())
         .fetch_all(&mut session)
         .await?;
     let registered = registered.or_since(streams());
     objects.retain(|what| !registered.has_object(what, database, &server.connector().account));
-    let system: Vec<String> =
-        sqlx::query_scalar(server.fill(SYSTEM)).bind(server.is_shared()).fetch_all(&mut session).await?;
+    let system = sqlx::query_scalar(server.fill(SYSTEM)).bind(server.is_shared()).bind(tenant.as_str());
+    let system: Vec<String> = system.fetch_all(&mut session).await?;
     let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
     let objects = objects.iter().map(|what| named(Rule::Object, what));
     Ok(objects.chain(system.iter().map(|what| named(Rule::Grant, what))).collect())
@@ -146,6 +161,7 @@ pub async fn check(
 
 /// The statements that revoke added privileges on PostgreSQL's own catalogs. Run them in the tenant's database.
 pub async fn rights_to_revoke(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
-    let mut session = server.control(Ident::of(tenant).as_str()).await?;
-    Ok(sqlx::query_scalar(server.fill(REVOKE)).bind(server.is_shared()).fetch_all(&mut session).await?)
+    let mut session = server.control(&server.database(tenant)).await?;
+    let query = sqlx::query_scalar(server.fill(REVOKE)).bind(server.is_shared()).bind(tenant.as_str());
+    Ok(query.fetch_all(&mut session).await?)
 }

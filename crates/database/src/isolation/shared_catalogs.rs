@@ -16,12 +16,12 @@ macro_rules! tenant_of {
         concat!(
             "substring(",
             $role,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}{or_dump}))?$')"
+            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}{or_dump}{or_former}))?$')"
         )
     };
 }
 /// SQL that extracts the tenant's ID from a database's name. It also matches a side database, whose name is the
-/// tenant's ID with a `_new_…` or `_old_…` suffix.
+/// tenant's ID with a `_new_…` or `_old_…` suffix. To match an adopted database too, pass `known_as` of `{databases}`.
 macro_rules! tenant_in {
     ($database:literal) => {
         concat!("substring(", $database, "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')")
@@ -96,9 +96,9 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         Rule::Login,
         check_query!(
             "SELECT left(rolname, 14), format('role %s: can log in, %s', rolname,
-                CASE WHEN rolname ~ '_(read|login)$' THEN 'but should not' ELSE 'and does not expire' END)
+                CASE WHEN rolname ~ '_(read|login|former)$' THEN 'but should not' ELSE 'and does not expire' END)
              FROM {roles}
-             WHERE rolcanlogin AND (rolname ~ '^t_[0-9a-f]{12}_(read|login)$'
+             WHERE rolcanlogin AND (rolname ~ '^t_[0-9a-f]{12}_(read|login{or_former})$'
                 OR rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND NOT coalesce(isfinite(rolvaliduntil), false))"
         ),
     ),
@@ -140,8 +140,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Unknown,
         check_query!(
-            "SELECT ", tenant_in!("d.datname"), ", format('database %s: %s', d.datname, why)
-             FROM pg_database d CROSS JOIN LATERAL (VALUES
+            "SELECT ", tenant_in!("d.known_as"), ", format('database %s: %s', d.datname, why)
+             FROM {databases} d CROSS JOIN LATERAL (VALUES
                 (d.datistemplate AND d.datname NOT IN ('template0', 'template1'), 'is a template'),
                 (d.datname = 'template0' AND d.datallowconn, 'allows connections')
              ) AS odd (broken, why)
@@ -176,12 +176,12 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::RoleSetting,
         check_query!(
-            "SELECT coalesce(", tenant_of!("r.rolname"), ", ", tenant_in!("d.datname"), "),
+            "SELECT coalesce(", tenant_of!("r.rolname"), ", ", tenant_in!("d.known_as"), "),
                 format('%s: has settings of its own', concat_ws(' in ', CASE s.setrole WHEN 0 THEN NULL ELSE 'role ' || r.rolname END,
                     CASE s.setdatabase WHEN 0 THEN NULL ELSE 'database ' || d.datname END,
                     CASE WHEN s.setrole = 0 AND s.setdatabase = 0 THEN 'every role' END))
              FROM pg_db_role_setting s
-             LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN {roles} r ON r.oid = s.setrole
+             LEFT JOIN {databases} d ON d.oid = s.setdatabase LEFT JOIN {roles} r ON r.oid = s.setrole
              CROSS JOIN LATERAL unnest(s.setconfig) v
              WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
@@ -193,7 +193,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                     'session_replication_role=replica', 'transaction_timeout=0', 'deadlock_timeout=20ms', 'pgaudit.role='))
                AND NOT (s.setrole = 0 AND v IN (
                     SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM {roles} o
-                    WHERE o.rolname = (left(d.datname, 14) || '_ddl')::name))
+                    WHERE o.rolname = (left(d.known_as, 14) || '_ddl')::name))
                AND NOT (v IN ('default_transaction_read_only=on', 'default_tablespace=pg_global')
                         AND shobj_description(s.setrole, 'pg_authid') IS NOT DISTINCT FROM 'reeve: read-only for a move')
                AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = {account}){of_our_roles}
@@ -245,8 +245,8 @@ const UNKNOWN: &str = concat!(
         WHERE rolname !~ '^pg_' AND rolname <> ALL ($1) AND oid IN {our_roles}
         UNION ALL
         SELECT ",
-    tenant_in!("datname"),
-    ", 'database', datname::text FROM pg_database
+    tenant_in!("known_as"),
+    ", 'database', datname::text FROM {databases} d
         WHERE datname NOT IN ('postgres', 'template0', 'template1', $5) AND datname <> ALL ($2)
             AND oid IN {our_databases}
      ) AS findings (tenant, kind, name)
@@ -275,6 +275,7 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
         .replace("{unless_joined}", unless_joined)
         .replace("{of_our_tenants}", of_our_tenants)
         .replace("{or_dump}", or_dump)
+        .replace("{or_former}", if server.is_shared() { "|former" } else { "" })
         .replace("{of_our_roles}", of_our_roles);
     server.fill(&streams::fill_subjects(&sql))
 }
@@ -357,6 +358,7 @@ pub async fn check(
     }));
     if server.is_shared() && only.is_none() {
         all.extend(shared_server::open_databases(server, session, allowed).await?);
+        all.extend(shared_server::old_logins(server).await?);
     }
     Ok(all)
 }

@@ -4,12 +4,18 @@
 //!
 //! The queries find privileges that this cluster's tenants should not have. They also find foreign roles that can
 //! access a tenant's database. Administrators are not reported.
+//!
+//! An adopted database admits its old logins until it is sealed. Only the rule F16 reports them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use super::shared_catalogs::{tenant_in, tenant_of};
 use super::{AllowedObjects, found};
+use crate::adoption;
 use crate::error::Error;
 use crate::server::Server;
 
@@ -22,8 +28,22 @@ macro_rules! is_administrator {
     };
 }
 
+/// Whether the role with the OID `$role` is an old role of `$tenant`, and that tenant is not sealed.
+macro_rules! is_old_role {
+    ($role:literal, $tenant:literal) => {
+        concat!(
+            "coalesce(pg_has_role(",
+            $role,
+            ", (SELECT (formers ->> ",
+            $tenant,
+            ")::oid FROM unsealed), 'MEMBER'), false)"
+        )
+    };
+}
+
 /// Builds a query with the same parameters and row order as the queries in `shared_catalogs`. The column `tenant` is
-/// set only for Reeve's own roles and databases.
+/// set only for Reeve's own roles and databases. `unsealed` has one row, which maps each unsealed tenant to its role
+/// `…_former`.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
@@ -32,8 +52,10 @@ macro_rules! check_query {
                     rolname = ANY ($1) OR NOT ours AND ", is_administrator!(), "
                 FROM (SELECT *, oid IN {our_roles} AS ours FROM pg_roles) AS r),
              dbs (oid, name, ours, tenant) AS MATERIALIZED (
-                SELECT oid, datname, ours, CASE WHEN ours THEN ", tenant_in!("datname"), " END
-                FROM (SELECT oid, datname, oid IN {our_databases} AS ours FROM pg_database) AS d),
+                SELECT oid, datname, ours, CASE WHEN ours THEN ", tenant_in!("known_as"), " END
+                FROM (SELECT oid, datname, known_as, oid IN {our_databases} AS ours FROM {databases} k) AS d),
+             unsealed (formers) AS MATERIALIZED (
+                SELECT jsonb_object_agg(tenant, former) FROM {adopted} a WHERE NOT is_sealed),
              findings (tenant, subject) AS (", $($part),*, ")
              SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
              WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3) AND $2::text[] IS NOT NULL
@@ -54,7 +76,8 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
                 a.privilege_type, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a dropped role') END)
              FROM a JOIN dbs b ON b.oid = a.oid LEFT JOIN roles r ON r.oid = a.grantee
              WHERE a.grantee <> a.datdba AND r.trusted IS NOT true AND CASE WHEN b.ours
-                THEN a.is_grantable OR (r.tenant = b.tenant) IS NOT true
+                THEN CASE WHEN r.tenant = b.tenant THEN a.is_grantable
+                    ELSE NOT ", is_old_role!("r.oid", "b.tenant"), " END
                 ELSE r.tenant IS NOT NULL AND b.name <> ALL ($2) END
              UNION ALL
              -- A database that is not Reeve's, but is owned by a tenant's role or has a tenant's name.
@@ -73,11 +96,13 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
              FROM pg_auth_members c JOIN roles m ON m.oid = c.member JOIN roles g ON g.oid = c.roleid
              WHERE CASE
                 WHEN NOT m.ours THEN NOT m.trusted AND (g.ours OR g.name = {account})
+                    AND NOT (g.name ~ '^t_[0-9a-f]{12}(_(ddl|read|former))?$' AND ", is_old_role!("m.oid", "g.tenant"), ")
                 -- Skip control roles, such as the cluster's marker role, which is a member of all of the cluster's
                 -- roles.
                 WHEN m.tenant IS NULL THEN false
                 WHEN m.tenant IS DISTINCT FROM g.tenant THEN true
-                ELSE m.name ~ '_(read|login)$'
+                ELSE m.name ~ '_(read|login|former)$'
+                    OR g.name ~ '_former$' AND m.name !~ '_(ddl|mig|dump)$'
                     OR m.name ~ '_ro[0-9a-f]{12}$' AND g.name !~ '_(read|login)$'
                     OR m.name ~ '_rw[0-9a-f]{12}$' AND g.name !~ '^t_[0-9a-f]{12}(_login)?$'
                     OR g.name ~ '_login$' AND m.name !~ '_r[ow][0-9a-f]{12}$'
@@ -117,7 +142,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
              FROM pg_stat_activity a LEFT JOIN roles r ON r.oid = a.usesysid LEFT JOIN dbs b ON b.oid = a.datid
              WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting'
                AND r.trusted IS NOT true AND CASE WHEN b.ours
-                THEN (r.tenant = b.tenant) IS NOT true
+                THEN (r.tenant = b.tenant) IS NOT true AND NOT ", is_old_role!("r.oid", "b.tenant"), "
                 ELSE r.tenant IS NOT NULL AND coalesce(a.datname::text, '') <> ALL ($2) END"
         ),
     ),
@@ -153,6 +178,8 @@ const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg
     AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1";
 /// The room for databases' names in the remedy of F14.
 const OPEN_NAMES_BYTES_MAX: usize = 100;
+/// The room for logins' names in the subject of F16.
+const LOGIN_NAMES_BYTES_MAX: usize = 120;
 
 /// The roles whose privileges and sessions are never reported as findings. These are the allowed roles and, on a
 /// shared server, the administrators.
@@ -205,6 +232,40 @@ fn finding_of_open(open: &[(String, String)]) -> Option<ObservedFinding> {
     Some(found(Rule::ForeignDatabase, None, subject, remedy))
 }
 
+/// Checks the isolation rule F16. It reports the old logins of each adopted database that is not sealed.
+pub(super) async fn old_logins(server: &Server) -> Result<Vec<ObservedFinding>, Error> {
+    if !server.has_adopted() {
+        return Ok(Vec::new());
+    }
+    let mut by_tenant: BTreeMap<TenantId, BTreeSet<String>> = BTreeMap::new();
+    for login in adoption::old_logins(server).await? {
+        by_tenant.entry(login.tenant).or_default().insert(login.role);
+    }
+    let finding = |(tenant, logins): (TenantId, BTreeSet<String>)| {
+        let subject = format!("database {}: {} can connect", server.database(&tenant), name_logins(&logins));
+        let remedy = "once the application uses the tenant's own login, run `reeve tenant seal`";
+        found(Rule::OldLogin, Some(tenant), subject, remedy)
+    };
+    Ok(by_tenant.into_iter().map(finding).collect())
+}
+
+/// Names as many logins as fit into a finding's subject, and counts the others.
+fn name_logins(logins: &BTreeSet<String>) -> String {
+    let (mut named, mut bytes) = (Vec::new(), 0);
+    for login in logins {
+        bytes += login.len() + ", ".len();
+        if bytes <= LOGIN_NAMES_BYTES_MAX {
+            named.push(login.as_str());
+        }
+    }
+    let names = named.join(", ");
+    match (logins.len(), logins.len() - named.len()) {
+        (1, _) => format!("the old login {names}"),
+        (_, 0) => format!("the old logins {names}"),
+        (_, more) => format!("the old logins {names} and {more} more"),
+    }
+}
+
 /// The database that a cloud provider reserves for itself. The customer's roles cannot connect to it.
 fn reserved_database(provider: &str) -> Option<&'static str> {
     match provider {
@@ -218,6 +279,14 @@ fn reserved_database(provider: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_finding_covers_all_old_logins_of_a_database() {
+        let named = |count: u32| name_logins(&(0..count).map(|n| format!("report_{n:03}")).collect());
+        assert_eq!(named(1), "the old login report_000");
+        assert_eq!(named(2), "the old logins report_000, report_001");
+        assert!(named(50).ends_with("report_009 and 40 more"), "{}", named(50));
+    }
 
     #[test]
     fn one_finding_covers_all_open_databases() {

@@ -82,6 +82,11 @@ impl Registered {
     }
 }
 
+/// Whether a finding's subject names a move's slot, in any database.
+pub fn is_slot_of_move(subject: &str) -> bool {
+    subject.strip_prefix(SLOT).is_some_and(is_of_move)
+}
+
 /// Whether a slot belongs to a move. Only the start of the name is compared, because a move's temporary slots have a
 /// suffix.
 fn is_of_move(slot: &str) -> bool {

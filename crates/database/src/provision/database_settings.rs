@@ -3,6 +3,9 @@
 //!
 //! The comment on the tenant's `_ddl` role lists the applied settings, one per line. A tenant cannot change that
 //! comment. The isolation check accepts exactly the listed settings, and restores them when it repairs the database.
+//!
+//! An adopted database came with settings of its own, which that comment lists too. Reeve never changes or resets
+//! them. It only adds the settings that are missing.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
@@ -11,6 +14,7 @@ use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
+use crate::shared;
 use crate::tenant::TenantSpec;
 
 /// The setting that turns off privilege checks on large objects.
@@ -21,6 +25,23 @@ const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 /// The functions that create a large object.
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
 const INVALID_VALUE: &str = "22023";
+/// The name and value of each setting of database `$1`.
+const CURRENT: &str = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
+    FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
+    WHERE d.datname = $1 AND s.setrole = 0";
+/// The name and value of each setting that is listed for tenant `$1`.
+const LISTED: &str = "SELECT lower(split_part(line, '=', 1)), substr(line, strpos(line, '=') + 1) \
+    FROM pg_roles r, string_to_table(shobj_description(r.oid, 'pg_authid'), chr(10)) AS line \
+    WHERE r.rolname = $1 || '_ddl' AND strpos(line, '=') > 0";
+/// Appends lines to the comment on a role. A `DO` block takes no parameters, so it reads them from the transaction's
+/// settings: the role, the database, and the names of the database's settings to append.
+const APPEND_TO_LIST: &str = "DO $reeve$ BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', current_setting('reeve.role'), \
+    concat_ws(chr(10), shobj_description(to_regrole(current_setting('reeve.role'))::oid, 'pg_authid'), ( \
+        SELECT string_agg(line, chr(10)) \
+        FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS line \
+        WHERE d.datname = current_setting('reeve.database') AND s.setrole = 0 \
+        AND lower(split_part(line, '=', 1)) = ANY (string_to_array(current_setting('reeve.settings'), ','))))); \
+    END $reeve$";
 
 /// Applies the settings to the tenant's own database, or to a side database (see `backup::side`). Open sessions keep
 /// their earlier settings.
@@ -33,8 +54,8 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
     if settings.is_empty() {
         return Ok(());
     }
-    let applied =
-        server.execute_ending_blockers("postgres", &statements(&tenant.id, database, &settings)).await;
+    let statements = statements(server, &tenant.id, database, &settings).await?;
+    let applied = server.execute_ending_blockers("postgres", &statements).await;
     applied.map_err(|error| match error.code() {
         INVALID_VALUE => {
             let names: Vec<&str> = tenant.database_settings.keys().map(String::as_str).collect();
@@ -66,14 +87,14 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
 /// Updates the database if the tenant's channel has added settings or allowed large objects since the database was
 /// created.
 pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error> {
-    let query = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
-        FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
-        WHERE d.datname = $1 AND s.setrole = 0";
+    let (database, is_adopted) = (server.database(&tenant.id), server.is_adopted(&tenant.id));
     if !tenant.database_settings.is_empty() {
-        let found: Vec<(String, String)> =
-            sqlx::query_as(query).bind(tenant.id.as_str()).fetch_all(server).await?;
-        if !tenant.database_settings.clone().into_iter().all(|wanted| found.contains(&wanted)) {
-            return apply(server, tenant, tenant.id.as_str()).await;
+        let found = read(server, CURRENT, &database).await?;
+        let is_set = |(name, value): (&String, &String)| {
+            found.get(name).is_some_and(|found| is_adopted || found == value)
+        };
+        if !tenant.database_settings.iter().all(is_set) {
+            return apply(server, tenant, &database).await;
         }
     }
     if !tenant.large_objects {
@@ -81,11 +102,11 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
     }
     require_large_objects(server)?;
     let query = "SELECT has_function_privilege($1::name, 'lo_creat(integer)', 'EXECUTE')";
-    let mut session = server.control(tenant.id.as_str()).await?;
+    let mut session = server.control(&database).await?;
     let is_granted = sqlx::query_scalar(query).bind(tenant.id.as_str());
     match is_granted.fetch_one(&mut session).await? {
         true => Ok(()),
-        false => apply(server, tenant, tenant.id.as_str()).await,
+        false => apply(server, tenant, &database).await,
     }
 }
 
@@ -93,7 +114,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
 pub async fn allows_large_objects(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     let query = "SELECT EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
         WHERE d.datname = $1 AND s.setrole = 0 AND $2 || '=on' = ANY (s.setconfig))";
-    let query = sqlx::query_scalar(query).bind(tenant.as_str());
+    let query = sqlx::query_scalar(query).bind(server.database(tenant));
     Ok(query.bind(SHARED_LARGE_OBJECTS).fetch_one(server).await?)
 }
 
@@ -104,30 +125,34 @@ pub(super) fn require_large_objects(server: &Server) -> Result<(), Error> {
 
 /// The statements that give the tenant's database the settings that were last applied.
 pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
-    let query = "SELECT split_part(line, '=', 1), substr(line, strpos(line, '=') + 1) \
-        FROM pg_roles r, string_to_table(shobj_description(r.oid, 'pg_authid'), chr(10)) AS line \
-        WHERE r.rolname = $1 || '_ddl' AND strpos(line, '=') > 0 AND EXISTS (SELECT FROM pg_database WHERE datname = $1)";
-    let rows: Vec<(String, String)> = sqlx::query_as(query).bind(tenant.as_str()).fetch_all(server).await?;
-    Ok(match rows.is_empty() {
-        true => Vec::new(),
-        false => statements(tenant, tenant.as_str(), &rows.into_iter().collect()),
-    })
+    let listed = read(server, LISTED, tenant.as_str()).await?;
+    if listed.is_empty() || !super::exists(server, tenant).await? {
+        return Ok(Vec::new());
+    }
+    statements(server, tenant, &server.database(tenant), &listed).await
 }
 
-fn statements(tenant: &TenantId, database: &str, settings: &DatabaseSettings) -> Vec<Statement> {
-    let alter = format!("ALTER DATABASE {}", quoted(database));
-    let mut statements = vec![format!("{alter} RESET ALL")];
-    for (name, value) in settings {
-        let (is_list, name, value) = (name == "search_path", quoted(name), literal(value));
-        statements.push(match is_list {
-            // `SET` would read the entire list as the name of one schema.
-            true => format!(
-                "SELECT set_config('search_path', {value}, true); {alter} SET {name} FROM CURRENT; \
-                 SET LOCAL search_path TO DEFAULT"
-            ),
-            false => format!("{alter} SET {name} = {value}"),
-        });
+async fn read(server: &Server, query: &'static str, name: &str) -> Result<DatabaseSettings, Error> {
+    let rows: Vec<(String, String)> = sqlx::query_as(query).bind(name).fetch_all(server).await?;
+    Ok(rows.into_iter().collect())
+}
+
+async fn statements(
+    server: &Server,
+    tenant: &TenantId,
+    database: &str,
+    settings: &DatabaseSettings,
+) -> Result<Vec<Statement>, Error> {
+    match server.is_adopted(tenant) {
+        true => add_missing(server, tenant, database, settings).await,
+        false => Ok(replace_all(tenant, database, settings)),
     }
+}
+
+/// `database` must not be an adopted name, because it goes into a dollar-quoted block.
+fn replace_all(tenant: &TenantId, database: &str, settings: &DatabaseSettings) -> Vec<Statement> {
+    let mut statements = vec![format!("ALTER DATABASE {} RESET ALL", quoted(database))];
+    statements.extend(settings.iter().map(|(name, value)| set(database, name, value)));
     statements.push(format!(
         "DO $reeve$ BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', {owner}, ( \
             SELECT array_to_string(setconfig, chr(10)) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
@@ -136,4 +161,47 @@ fn statements(tenant: &TenantId, database: &str, settings: &DatabaseSettings) ->
         database = literal(database),
     ));
     statements
+}
+
+/// Sets only the settings that the database lacks. A setting that is already listed gets the listed value, so that a
+/// side database agrees with the adopted one.
+async fn add_missing(
+    server: &Server,
+    tenant: &TenantId,
+    database: &str,
+    settings: &DatabaseSettings,
+) -> Result<Vec<Statement>, Error> {
+    shared::refuse_foreign_database(server, tenant).await?;
+    let current = read(server, CURRENT, database).await?;
+    let listed = read(server, LISTED, tenant.as_str()).await?;
+    let (mut statements, mut unlisted) = (Vec::new(), Vec::new());
+    for (name, value) in settings.iter().filter(|(name, _)| !current.contains_key(*name)) {
+        statements.push(set(database, name, listed.get(name).unwrap_or(value)));
+        if !listed.contains_key(name) {
+            unlisted.push(name.as_str());
+        }
+    }
+    if !unlisted.is_empty() {
+        statements.push(format!(
+            "SELECT set_config('reeve.role', {}, true), set_config('reeve.database', {}, true), \
+                set_config('reeve.settings', {}, true)",
+            literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
+            literal(database),
+            literal(&unlisted.join(","))
+        ));
+        statements.push(APPEND_TO_LIST.to_owned());
+    }
+    Ok(statements)
+}
+
+fn set(database: &str, name: &str, value: &str) -> Statement {
+    let (alter, value) =
+        (format!("ALTER DATABASE {} SET {}", quoted(database), quoted(name)), literal(value));
+    match name {
+        // `SET` would read the entire list as the name of one schema.
+        "search_path" => format!(
+            "SELECT set_config('search_path', {value}, true); {alter} FROM CURRENT; SET LOCAL search_path TO DEFAULT"
+        ),
+        _ => format!("{alter} = {value}"),
+    }
 }

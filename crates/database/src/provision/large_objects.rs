@@ -22,7 +22,8 @@ pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<
     if server.capabilities().has(Capability::BuiltInPrivileges) || !super::exists(server, tenant).await? {
         return Ok(());
     }
-    let (mut session, group) = (server.control(tenant.as_str()).await?, Ident::of(tenant).quoted());
+    let database = server.database(tenant);
+    let (mut session, group) = (server.control(&database).await?, Ident::of(tenant).quoted());
     loop {
         let next = sqlx::query_scalar(NEXT).bind(tenant.as_str()).bind(BATCH as i64);
         let ids: Vec<i64> = next.fetch_all(&mut session).await?;
@@ -35,7 +36,7 @@ pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<
              FOR id IN SELECT oid FROM pg_largeobject_metadata WHERE oid = ANY (ARRAY{ids:?}::oid[]) LOOP \
              EXECUTE format('ALTER LARGE OBJECT %s OWNER TO {group}', id); END LOOP; END $reeve$"
         );
-        server.in_one_transaction(tenant.as_str(), &[share]).await?;
+        server.in_one_transaction(&database, &[share]).await?;
         if ids.len() < BATCH {
             return Ok(());
         }

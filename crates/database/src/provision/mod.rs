@@ -11,14 +11,16 @@ use reeve_domain::TenantId;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
-use crate::roles;
 use crate::server::capabilities::Capability;
 pub use crate::server::sharing::CANARY;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
+use crate::{adoption, roles, shared};
 
 /// The comment that marks a database as completely set up.
 pub const READY: &str = "reeve database, closed to all but its tenant";
+/// The error code for a change that is refused because the tenant's database was adopted.
+pub const ADOPTED: &str = "ADOPTED_DATABASE";
 
 const COUNT: &str = "SELECT count(*) FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
 const NOT_PERMITTED: &str = "42501";
@@ -37,6 +39,14 @@ pub async fn create_database(
     tenant: &TenantSpec,
     admits_dump: bool,
 ) -> Result<Vec<String>, Error> {
+    if server.is_adopted(&tenant.id) {
+        let why = format!(
+            "this server still records the tenant's adoption of database {}; drop the role {} there",
+            server.database(&tenant.id),
+            Ident::former(&tenant.id).as_str()
+        );
+        return Err(Error::permanent(ADOPTED, why));
+    }
     let database = tenant.id.as_str();
     if !exists(server, &tenant.id).await? {
         let create = create_statement(server, tenant, database).await? + closed_at_first(server);
@@ -107,9 +117,34 @@ async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, E
     Ok(kept.iter().map(warning).collect())
 }
 
-/// Drops the tenant's database, and ends its sessions. The database must have no replication slot in use.
+/// Drops the tenant's database, and ends its sessions. The database must have no replication slot in use. Refuses an
+/// adopted database.
 pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    drop_by_name(server, tenant.as_str()).await?;
+    refuse_adopted(server, tenant).await?;
+    drop_and_verify(server, tenant, tenant.as_str()).await
+}
+
+/// Like [`drop_database`], but also drops an adopted database. Only a tenant's deletion may call this.
+pub async fn drop_even_if_adopted(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    shared::refuse_foreign_database(server, tenant).await?;
+    drop_and_verify(server, tenant, &server.database(tenant)).await
+}
+
+/// Fails if the tenant has an adopted database on this server.
+pub async fn refuse_adopted(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    if server.is_adopted(tenant) && exists(server, tenant).await? {
+        let why = format!(
+            "database {} was adopted, so only `reeve tenant delete` drops it; if the tenant is gone from the \
+             registry, save the rows and drop the database yourself",
+            server.database(tenant)
+        );
+        return Err(Error::permanent(ADOPTED, why));
+    }
+    Ok(())
+}
+
+async fn drop_and_verify(server: &Server, tenant: &TenantId, database: &str) -> Result<(), Error> {
+    drop_by_name(server, database).await?;
     match exists(server, tenant).await? {
         false => Ok(()),
         true => Err(Error::retry("DATABASE", "the database still exists")),
@@ -139,19 +174,21 @@ pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), 
     })
 }
 
-/// `CREATE DATABASE` with the tenant's locale and connection limit.
+/// `CREATE DATABASE` with the tenant's locale and connection limit. An adopted tenant keeps those of its original.
 pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) -> Result<Statement, Error> {
     if tenant.large_objects {
         database_settings::require_large_objects(server)?;
     }
+    let create = format!("CREATE DATABASE {} OWNER {} TEMPLATE template0", quoted(name), server.owner_role());
+    if server.is_adopted(&tenant.id)
+        && let Some(options) = adoption::create_options(server, &tenant.id).await?
+    {
+        return Ok(format!("{create}{options}"));
+    }
     // The sum of both logins' limits, plus a few connections for migrations and maintenance.
     let limit = tenant.connection_limit * 2 + 5;
     let locale = locale::options(server, &tenant.locale).await?;
-    Ok(format!(
-        "CREATE DATABASE {} OWNER {} TEMPLATE template0 ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}",
-        quoted(name),
-        server.owner_role()
-    ))
+    Ok(format!("{create} ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}"))
 }
 
 /// The privileges on the tenant's database itself, on a server that is not shared.
@@ -210,8 +247,11 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
 
 /// Whether the tenant's database exists and belongs to this cluster.
 pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
-    let found: i64 =
-        sqlx::query_scalar(server.fill(COUNT)).bind(tenant.to_string()).fetch_one(server).await?;
+    has_database(server, &server.database(tenant)).await
+}
+
+pub(crate) async fn has_database(server: &Server, database: &str) -> Result<bool, Error> {
+    let found: i64 = sqlx::query_scalar(server.fill(COUNT)).bind(database).fetch_one(server).await?;
     Ok(found == 1)
 }
 

@@ -49,11 +49,11 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
 
 /// The statements with which a rotation enables the login in `slot`. They also remove any settings from when this
 /// login was last active.
-pub fn enable_login(tenant: &TenantSpec, slot: Slot, verifier: &str) -> [Statement; 3] {
+pub fn enable_login(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: &str) -> [Statement; 3] {
     let name = Ident::role(&tenant.id, slot.ending()).quoted();
     [
         format!("ALTER ROLE {name} RESET ALL"),
-        format!("ALTER ROLE {name} IN DATABASE {} RESET ALL", Ident::of(&tenant.id).quoted()),
+        format!("ALTER ROLE {name} IN DATABASE {} RESET ALL", quoted(&server.database(&tenant.id))),
         format!(
             "ALTER ROLE {name} LOGIN PASSWORD {} CONNECTION LIMIT {} VALID UNTIL 'infinity'",
             literal(verifier),
@@ -72,8 +72,15 @@ pub fn acts_as_owner(tenant: &TenantId) -> Statement {
     )
 }
 
-/// Drops the roles, and returns how many there were. Fails while they own anything.
+/// Drops the roles, and returns how many there were. Fails while they own anything. The record of an adoption is
+/// dropped with the roles, so `server` forgets the adopted name.
 pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> {
+    let dropped = drop_all(server, tenant).await?;
+    server.note_adopted(tenant, None);
+    Ok(dropped)
+}
+
+async fn drop_all(server: &Server, tenant: &TenantId) -> Result<usize, Error> {
     let roles = existing(server, tenant).await?;
     if roles.is_empty() {
         return Ok(0);
@@ -139,22 +146,24 @@ async fn drop_with_grants(
 /// data on purpose.
 ///
 /// Default privileges do not count, because they are dropped with their role. Large objects on a shared server do not
-/// count either, because a tenant can create them in any database that is open to `PUBLIC`.
+/// count either, because a tenant can create them in any database that is open to `PUBLIC`. They do count in an adopted
+/// database that was given back.
 pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let owned: Vec<String> = sqlx::query_scalar(
+    let owned: Vec<String> = sqlx::query_scalar(server.fill(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
             ELSE 'objects in database ' || d.datname END \
-         FROM pg_shdepend s LEFT JOIN pg_database d ON d.oid = s.dbid \
+         FROM pg_shdepend s LEFT JOIN {databases} d ON d.oid = s.dbid \
          WHERE s.refclassid = 'pg_authid'::regclass AND s.deptype = 'o' \
          AND s.classid <> 'pg_default_acl'::regclass AND s.refobjid IN (SELECT oid FROM pg_roles WHERE rolname::text = ANY ($1)) \
-         AND NOT ($3 AND s.classid = 'pg_largeobject'::regclass) \
-         AND d.datname IS DISTINCT FROM $2 AND coalesce(d.datname, '') !~ ('^' || $2 || '_(new|old)_[0-9a-f]{16}$') \
+         AND NOT ($3 AND s.classid = 'pg_largeobject'::regclass AND d.datname <> $4) \
+         AND d.known_as IS DISTINCT FROM $2 AND coalesce(d.datname, '') !~ ('^' || $2 || '_(new|old)_[0-9a-f]{16}$') \
          AND NOT (s.classid = 'pg_database'::regclass \
             AND s.objid IN (SELECT oid FROM pg_database WHERE datname = $2)) ORDER BY 1",
-    )
+    ))
     .bind(existing(server, tenant).await?)
     .bind(tenant.as_str())
     .bind(server.is_shared())
+    .bind(server.database(tenant))
     .fetch_all(server)
     .await?;
     match owned.is_empty() {

@@ -222,7 +222,8 @@ impl IsolationChecker {
             }
         }
         for tenant in schedule.round_robin.next(&idle, self.plan.databases_of(known.len())) {
-            match check_database(&self.hosting, &self.plan.allowed, &tenant, tenant.as_str()).await {
+            match check_database(&self.hosting, &self.plan.allowed, &tenant, &server.database(&tenant)).await
+            {
                 Ok(more) => {
                     found.extend(more);
                     schedule.failures.remove(&tenant);
@@ -290,6 +291,9 @@ impl IsolationChecker {
 ///
 /// Before the cut, the findings are limited to [`ALIKE_MAX`] for each combination of rule and tenant. The excess
 /// findings are replaced by a single finding that marks the omission.
+///
+/// Expected findings come last, and leaving them out does not count as a cut. Otherwise a server with very many
+/// unsealed tenants could never close a finding.
 fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
@@ -310,7 +314,8 @@ fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) 
     // Within a severity, every tenant's first finding sorts before any tenant's second. So a tenant with many
     // findings cannot crowd out the other tenants.
     ranked.sort();
-    let is_long = ranked.len() > OPEN_MAX;
+    ranked.sort_by_key(|(_, _, one)| one.rule.is_expected());
+    let is_long = ranked.get(OPEN_MAX).is_some_and(|(_, _, one)| !one.rule.is_expected());
     let kept = ranked.into_iter().take(OPEN_MAX).map(|(_, _, one)| one);
     (kept.collect(), is_long)
 }
@@ -369,6 +374,16 @@ mod tests {
         assert!(truncated && kept.len() == OPEN_MAX);
         let (kept, truncated) = most_severe(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);
         assert!(!truncated && kept.len() == 1, "duplicates are merged");
+    }
+
+    #[test]
+    fn unsealed_tenants_neither_hide_other_findings_nor_keep_them_open() {
+        let mut all: Vec<ObservedFinding> =
+            (0..2 * OPEN_MAX as u64).map(|of| one(Rule::OldLogin, of, "app")).collect();
+        all.extend(["a", "b"].map(|subject| one(Rule::Object, 1, subject)));
+        let (kept, truncated) = most_severe(all);
+        assert!(!truncated && kept.len() == OPEN_MAX);
+        assert_eq!(kept.iter().filter(|one| one.rule == Rule::Object).count(), 2);
     }
 
     #[test]

@@ -52,7 +52,8 @@ impl OpenServerCheck {
             return Ok(Vec::new());
         }
         let account = (server.connector().account.clone(), "postgres".to_owned());
-        let login = tenant.map(|id| (Ident::role(id, RoleSuffix::A).as_str().to_owned(), id.to_string()));
+        let login =
+            tenant.map(|id| (Ident::role(id, RoleSuffix::A).as_str().to_owned(), server.database(id)));
         let mut open = Vec::new();
         let logins = [account].into_iter().chain(login);
         for ((user, database), refusal_file) in logins.zip(handshake::refusal_files(data_dir)) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use reeve_database::isolation::streams::Registered;
+use reeve_database::isolation::streams::{Registered, is_slot_of_move};
 use reeve_database::isolation::{AllowedObjects, CheckTarget, begin, database, logins, shared_catalogs};
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
@@ -26,6 +26,10 @@ pub async fn check(
     let mut found = shared_catalogs::check(server, &mut session, allowed, target).await?;
     let registered = registered.or_since(registered_streams(hosting));
     found.retain(|found| !registered.has_slot(&found.subject));
+    // `has_slot` recognises a move's slot only in a database that is named after its tenant.
+    found.retain(|found| {
+        !(is_slot_of_move(&found.subject) && found.tenant.as_ref().is_some_and(|of| server.is_adopted(of)))
+    });
     let wanted = hosting.desired_logins().checksums();
     found.extend(logins::check(server, &wanted, &mut session, target).await?.findings);
     Ok(found)
@@ -54,7 +58,7 @@ pub async fn check_tenant(
     tenant: &TenantId,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut found = check(hosting, allowed, CheckTarget::One(tenant)).await?;
-    found.extend(check_database(hosting, allowed, tenant, tenant.as_str()).await?);
+    found.extend(check_database(hosting, allowed, tenant, &hosting.server().database(tenant)).await?);
     found.retain(|found| found.bars(tenant));
     Ok(found)
 }

@@ -13,7 +13,8 @@ use super::marks::{self, Mark};
 use crate::external::sessions;
 use crate::records::RecordWriter;
 
-const DATABASES: &str = "SELECT datname::text, oid::bigint FROM pg_database WHERE datname = ANY ($1::name[])";
+const DATABASES: &str =
+    "SELECT known_as::text, oid::bigint FROM {databases} d WHERE known_as = ANY ($1::name[])";
 /// A lost restore is recorded by setting this comment on the tenant's `_a` role. The record is kept apart from the
 /// tenant's [`Mark`], because other steps overwrite the mark.
 const RESTORE_LOST: &str = "reeve: the last restore was lost";
@@ -74,7 +75,7 @@ impl Admission {
         if self.read_lost_restores().await?.contains(tenant) {
             self.set_restore_lost(tenant, false).await?;
         }
-        if let Some(is_open) = super::wanted(&self.list(), tenant, mark) {
+        if let Some(is_open) = super::wanted(&self.list(), tenant, mark, self.is_unsealed(tenant)) {
             admission::set(&self.server, tenant, is_open).await?;
         }
         Ok(())
@@ -93,7 +94,8 @@ impl Admission {
     }
 
     /// Closes the databases of tenants that have moved or were deleted. If such a database stayed open, it would
-    /// accept writes, and those writes would be lost.
+    /// accept writes, and those writes would be lost. An unsealed tenant cannot have moved, and may have been released,
+    /// so its database stays open.
     pub(super) async fn close_departed(
         &self,
         list: &List,
@@ -105,7 +107,8 @@ impl Admission {
         };
         let deleted = records.tenants().into_iter().filter(|(_, is_gone)| *is_gone);
         for tenant in deleted.map(|(id, _)| id).chain(records.departed()) {
-            if !is_unlisted(&tenant) || marks.get(&tenant).is_none_or(|mark| *mark == Mark::Frozen) {
+            let is_open = marks.get(&tenant) == Some(&Mark::Open);
+            if !is_unlisted(&tenant) || !is_open || self.is_unsealed(&tenant) {
                 continue;
             }
             match admission::set(&self.server, &tenant, false).await {
@@ -133,7 +136,7 @@ impl Admission {
             return Ok(());
         }
         let names: Vec<&str> = expected.keys().map(TenantId::as_str).collect();
-        let found = sqlx::query_as(DATABASES).bind(names).fetch_all(&self.server);
+        let found = sqlx::query_as(self.server.fill(DATABASES)).bind(names).fetch_all(&self.server);
         let found: Vec<(String, i64)> = found.await?;
         let found: BTreeMap<String, i64> = found.into_iter().collect();
         for (tenant, oid) in expected {

@@ -3,6 +3,7 @@
 //!
 //! | The tenant is | Its database is |
 //! |---|---|
+//! | unlisted, and adopted but not sealed | left as it is, because its old logins may be in use |
 //! | blocked, in a fenced group, or marked as frozen | closed, and its sessions are ended |
 //! | otherwise listed, and marked as open | opened |
 //! | unlisted, and its signed record says that it has moved or was deleted | closed, and no longer marked |
@@ -22,7 +23,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
-use reeve_database::{Error, Server, admission};
+use reeve_database::shared::{self, Adoption};
+use reeve_database::{Error, Server, admission, adoption};
 use reeve_domain::TenantId;
 use reeve_host::Mode;
 use reeve_host::admission::list::{self, List};
@@ -49,6 +51,8 @@ pub(crate) struct Admission {
     /// Held while a mark or `CONNECT` is read and changed.
     changing: tokio::sync::Mutex<()>,
     marks: Mutex<BTreeMap<TenantId, Mark>>,
+    /// The adopted tenants. This is a copy of the records on the server, from the last round or step.
+    adoptions: Mutex<BTreeMap<TenantId, Adoption>>,
     /// The tenants that were blocked in the last round. A resumed tenant counts as blocked until its database is
     /// opened.
     kept_closed: Mutex<BTreeSet<TenantId>>,
@@ -74,6 +78,7 @@ impl Admission {
             fetching: Default::default(),
             changing: Default::default(),
             marks: Mutex::default(),
+            adoptions: Mutex::default(),
             kept_closed: Mutex::default(),
             failing: Mutex::default(),
             reopened: Mutex::default(),
@@ -119,6 +124,42 @@ impl Admission {
         (tenants.map(ToString::to_string).collect(), list.blocked.all)
     }
 
+    pub(super) fn has_adopted(&self) -> bool {
+        !self.adoptions.lock().is_empty()
+    }
+
+    pub(super) fn has_unsealed(&self) -> bool {
+        self.adoptions.lock().values().any(|adoption| *adoption == Adoption::Unsealed)
+    }
+
+    fn is_unsealed(&self, tenant: &TenantId) -> bool {
+        self.adoptions.lock().get(tenant) == Some(&Adoption::Unsealed)
+    }
+
+    /// Ends the old logins' sessions in the databases of blocked tenants, on `server`. Their sessions in other
+    /// databases stay.
+    pub(super) async fn end_old_sessions(&self, server: &Server) -> Result<(), Error> {
+        let list = self.list();
+        let is_closed = |tenant: &&TenantId| list.blocked.contains(tenant) && self.is_unsealed(tenant);
+        let tenants: Vec<String> =
+            list.allowlists.keys().filter(is_closed).map(ToString::to_string).collect();
+        if tenants.is_empty() {
+            return Ok(());
+        }
+        let count = adoption::end_old_sessions(server, &tenants, false).await?;
+        if count > 0 {
+            info!(count, "ended the sessions of blocked tenants' old logins");
+        }
+        Ok(())
+    }
+
+    async fn read_adoptions(&self) -> Result<(), Error> {
+        self.server.load_adopted().await?;
+        let adoptions = shared::adoptions(&self.server).await?;
+        *self.adoptions.lock() = adoptions;
+        Ok(())
+    }
+
     fn list(&self) -> Arc<List> {
         self.list.borrow().clone()
     }
@@ -136,13 +177,15 @@ impl Admission {
     /// the server then enforces.
     pub(super) async fn enforce(&self) -> Result<u64, Error> {
         let _changing = self.changing.lock().await;
+        self.read_adoptions().await?;
         let (list, mut marks) = (self.list(), marks::all(&self.server).await?);
         self.close_departed(&list, &mut marks).await?;
         self.note_lost_restores(&marks).await?;
         self.marks.lock().clone_from(&marks);
         let (mut closed, mut failing) = (BTreeSet::new(), BTreeSet::new());
         for (tenant, is_open) in admission::all(&self.server).await? {
-            let Some(wanted) = wanted(&list, &tenant, marks.get(&tenant).copied()) else {
+            let mark = marks.get(&tenant).copied();
+            let Some(wanted) = wanted(&list, &tenant, mark, self.is_unsealed(&tenant)) else {
                 continue;
             };
             if !wanted {
@@ -175,7 +218,10 @@ impl Admission {
 }
 
 /// Whether the tenant's database must be open. `None`: it is left as it is.
-fn wanted(list: &List, tenant: &TenantId, mark: Option<Mark>) -> Option<bool> {
+fn wanted(list: &List, tenant: &TenantId, mark: Option<Mark>, is_unsealed: bool) -> Option<bool> {
+    if is_unsealed && !list.allowlists.contains_key(tenant) {
+        return None;
+    }
     if list.blocked.contains(tenant) || mark == Some(Mark::Frozen) {
         return Some(false);
     }
@@ -232,6 +278,9 @@ async fn run_rounds(external: &External) {
         {
             debug!(%error, "tenants' sessions could not be checked");
         }
+        if let Err(error) = admission.end_old_sessions(external.server()).await {
+            debug!(%error, "the sessions of old logins could not be checked");
+        }
         tokio::select! {
             _ = lists.changed() => {}
             _ = answers.changed() => {}
@@ -262,7 +311,9 @@ mod tests {
             list.allowlists.extend(is_listed.then(|| (tenant.clone(), Vec::new())));
             list.blocked.tenants.extend(is_blocked.then(|| tenant.clone()));
             list.blocked.all = is_fenced;
-            assert_eq!(wanted(&list, &tenant, mark), expected, "{list:?} {mark:?}");
+            assert_eq!(wanted(&list, &tenant, mark, false), expected, "{list:?} {mark:?}");
+            let if_unsealed = expected.filter(|_| is_listed);
+            assert_eq!(wanted(&list, &tenant, mark, true), if_unsealed, "unsealed: {list:?} {mark:?}");
         }
     }
 }

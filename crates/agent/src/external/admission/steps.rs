@@ -24,8 +24,10 @@ impl Admission {
     pub(crate) async fn open(&self, tenant: &TenantId) -> StepResult {
         self.wait_until_listed(tenant).await?;
         let _changing = self.changing.lock().await;
+        self.read_adoptions().await?;
         let was_marked = self.mark(tenant, Some(Mark::Open)).await? == Some(Mark::Open);
-        let is_open = wanted(&self.list(), tenant, Some(Mark::Open)).ok_or_else(not_listed)?;
+        let is_open = wanted(&self.list(), tenant, Some(Mark::Open), self.is_unsealed(tenant));
+        let is_open = is_open.ok_or_else(not_listed)?;
         // The database may have been lost in a failover. Succeed anyway, because a rollback may be reopening the
         // tenant. That rollback must finish before the tenant can be restored or deleted.
         if !provision::exists(&self.server, tenant).await? {
@@ -47,6 +49,14 @@ impl Admission {
         let _changing = self.changing.lock().await;
         self.mark(tenant, None).await?;
         admission::set(&self.server, tenant, false).await.map(drop)
+    }
+
+    /// Takes the tenant out of service, but revokes nothing and ends no session. An adopted database that is given
+    /// back must stay open to its old logins.
+    pub(crate) async fn forget(&self, tenant: &TenantId) -> Result<(), Error> {
+        let _changing = self.changing.lock().await;
+        self.swapped_in.lock().remove(tenant);
+        self.mark(tenant, None).await.map(drop)
     }
 
     /// Closes the tenant for a move. Ends all sessions of the tenant's logins, and prevents new sessions.
@@ -92,7 +102,8 @@ impl Admission {
     ) -> Result<(MutexGuard<'_, ()>, Vec<Statement>), Error> {
         let changing = self.changing.lock().await;
         self.swapped_in.lock().remove(tenant);
-        let statements = admission::copy_statements(&self.server, tenant, tenant.as_str(), incoming).await?;
+        let live = self.server.database(tenant);
+        let statements = admission::copy_statements(&self.server, tenant, &live, incoming).await?;
         Ok((changing, statements))
     }
 

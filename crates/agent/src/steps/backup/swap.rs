@@ -1,13 +1,13 @@
 //! The step `swap_database`: replaces the tenant's database with a side database, such as one that a restore has
-//! loaded. The replaced database is kept under another name.
+//! loaded. The replaced database is kept under another name. Undoing a restore is a swap too.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use reeve_database::Error;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::closing;
+use reeve_database::{Error, adoption, shared};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ pub(in crate::steps) async fn swap(context: &Context<'_>, order: &SwapDatabase) 
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let outcome = rename(context, order).await?;
     if let Some(external) = hosting.external()
-        && let Some(oid) = oid(hosting, tenant.as_str()).await?
+        && let Some(oid) = oid(hosting, &hosting.server().database(tenant)).await?
     {
         external.admission().note_swapped(tenant, oid).await?;
     }
@@ -42,22 +42,24 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
             format!("database {} is gone or incomplete on this server; restore a backup", incoming.name());
         return Err(Error::permanent("SWAP_FAILED", why));
     }
-    if oid(hosting, tenant.as_str()).await?.is_none() {
+    shared::refuse_foreign_database(hosting.server(), tenant).await?;
+    let name = hosting.server().database(tenant);
+    if oid(hosting, &name).await?.is_none() {
         // The tenant's database was lost. Create an empty database in its place, which the swap renames to `keep_as`.
         // If the step runs again, the check above needs a database named `keep_as` to detect that the swap is done.
-        database::create(context).await?;
-        // Remove the empty database's "ready" comment, so that undoing the restore does not put this database in
-        // service.
-        let unmark = format!("COMMENT ON DATABASE {} IS NULL", quoted(tenant.as_str()));
-        hosting.server().execute_outside_transaction(unmark).await?;
+        create_empty(context).await?;
     }
+    if hosting.server().is_adopted(tenant) {
+        adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
+    }
+    let comment = incoming.take_comment().await?;
     // Only log a failure here. The database may be damaged, and it must still be possible to replace it.
     if let Err(error) = hosting.remove_streams(tenant).await {
         tracing::warn!(%error, "cannot remove the objects of change streams from the database that is being replaced");
     }
-    let outgoing = oid(hosting, tenant.as_str()).await?;
+    let outgoing = oid(hosting, &name).await?;
 
-    let (live, incoming, kept) = (quoted(tenant.as_str()), quoted(incoming.name()), quoted(kept.name()));
+    let (live, incoming, kept) = (quoted(&name), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the existing sessions to end.
     let renames = [
         format!("ALTER DATABASE {live} RENAME TO {kept}"),
@@ -65,7 +67,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         format!("ALTER DATABASE {kept} ALLOW_CONNECTIONS false"),
         format!("ALTER DATABASE {live} ALLOW_CONNECTIONS true"),
     ];
-    hosting.expect_streams_in(tenant.as_str());
+    hosting.expect_streams_in(&name);
     let (_unchanged, mut statements) = match hosting.external() {
         Some(external) => {
             let (guard, grants) = external.admission().hand_over(tenant, &order.database).await?;
@@ -73,6 +75,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         }
         None => (None, Vec::new()),
     };
+    statements.extend(comment);
     statements.extend(renames);
     let began = Instant::now();
     tokio::select! {
@@ -86,8 +89,20 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     ))))
 }
 
-/// Keeps ending the sessions in the outgoing and the incoming database. The incoming database can have sessions too,
-/// for example from a monitoring tool that connects to every database.
+/// Creates an empty database in place of the tenant's lost one. It does not count as ready, so that undoing the restore
+/// does not put it in service.
+async fn create_empty(context: &Context<'_>) -> Result<(), Error> {
+    let (server, tenant) = (context.hosting.server(), context.tenant);
+    if server.is_adopted(&tenant.id) {
+        return SideDatabase::create_placeholder(server, tenant).await;
+    }
+    database::create(context).await?;
+    let unmark = format!("COMMENT ON DATABASE {} IS NULL", quoted(tenant.id.as_str()));
+    server.execute_outside_transaction(unmark).await
+}
+
+/// Keeps ending the sessions in the outgoing and the incoming database, also those of an adopted database's old logins.
+/// The incoming database can have sessions too, for example from a monitoring tool that connects to every database.
 ///
 /// The outgoing database is matched by OID, because the incoming database takes over its name. Matching by name would
 /// also end the sessions that connect after the swap.

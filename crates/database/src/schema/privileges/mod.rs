@@ -89,7 +89,7 @@ pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<
     if !server.is_shared() {
         return server.in_one_transaction("postgres", &[create]).await;
     }
-    let statements = [admission::lock(tenant), create, admission::follow(tenant)];
+    let statements = [admission::lock(tenant), create, admission::follow(server, tenant)];
     server.execute_ending_blockers("postgres", &statements).await
 }
 

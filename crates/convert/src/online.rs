@@ -9,7 +9,7 @@ use reeve_domain::machine::operation::{Goal, Progress, Status, StepResult, Task}
 use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::plan::Plan;
 use reeve_domain::relocation::online::switch::{self, SetHold};
-use reeve_domain::relocation::online::{self, MoveProgress, Online, Options, Phase, SwitchMode};
+use reeve_domain::relocation::online::{self, Comparison, MoveProgress, Online, Options, Phase, SwitchMode};
 use reeve_domain::tenant::resolve::Trust;
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, Stamp, State, backup};
@@ -27,6 +27,7 @@ pub const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
 const SENTENCES_MAX: usize = 32;
 const SENTENCE_CHARS_MAX: usize = 400;
 const WAITING_FOR_CHARS_MAX: usize = 200;
+const COMPARISON_LINES_MAX: usize = 4;
 const VERIFIER_BYTES_MAX: usize = 256;
 
 /// Reads the options of a move, a drain or an upgrade.
@@ -146,12 +147,17 @@ pub fn status(
         options: known.map(|known| options(known.options)),
         switch_requested: known.is_some_and(|known| known.is_switch_requested),
         switch_forced: known.is_some_and(|known| known.is_switch_forced),
+        comparisons_requested: comparisons_requested(operation),
         holding: switch::is_holding(operation),
         may_switch: is_ahead && waits_for.is_none(),
         progress: move_progress(operation, progress, waits_for, now),
         paused_ms: known.and_then(Online::paused_ms),
         expected_offline_pause_ms: known.and_then(|known| known.offline_pause_ms),
     })
+}
+
+fn comparisons_requested(operation: &Operation) -> u32 {
+    online::of(operation).and_then(|known| known.comparisons_requested).unwrap_or(0)
 }
 
 fn plan(from: &Plan) -> v1::MovePlan {
@@ -187,6 +193,11 @@ fn move_progress(
                 .unwrap_or_else(|| own.waiting_for.clone()),
             switch_attempts: own.switch_attempts,
             applied_rows: own.applied_rows,
+            comparison: own.comparison.as_ref().map(|last| v1::MoveComparison {
+                time: last.micros.map(time::from_micros),
+                request: last.request,
+                results: last.results.clone(),
+            }),
         });
     }
     let has_passed = |goal| operation.steps.iter().take(operation.cursor).any(|s| s.goal == goal);
@@ -253,6 +264,16 @@ pub(super) fn progress_from_wire(wire: &v1::MoveProgress) -> MoveProgress {
         waiting_for: cut(&wire.waiting_for, WAITING_FOR_CHARS_MAX),
         switch_attempts: wire.switch_attempts,
         applied_rows: wire.applied_rows,
+        comparison: wire.comparison.as_ref().map(|last| Comparison {
+            micros: last.time.as_ref().and_then(time::micros),
+            request: last.request,
+            results: last
+                .results
+                .iter()
+                .take(COMPARISON_LINES_MAX)
+                .map(|line| cut(line, SENTENCE_CHARS_MAX))
+                .collect(),
+        }),
     }
 }
 
@@ -380,6 +401,7 @@ pub fn sync_response(state: &State, operation: &Operation, now: Stamp) -> v1::Sy
             Some(_) => Vec::new(),
         },
         force: online::of(operation).is_some_and(|known| known.is_switch_forced),
+        comparisons_requested: comparisons_requested(operation),
         waiting_for: waiting_for.unwrap_or_default(),
         holding: switch::is_holding(operation),
         target: target(state, operation),

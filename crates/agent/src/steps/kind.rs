@@ -86,6 +86,7 @@ impl StepKind {
         let capabilities = [
             differences::CAPABILITY,
             differences::DEFINITIONS_CAPABILITY,
+            reeve_domain::relocation::online::switch::COMPARE_CAPABILITY,
             database_settings::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
             reeve_domain::schema::options::CAPABILITY,

@@ -5,12 +5,12 @@
 //! while both snapshots are hashed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::frozen_text::NOT_CHECKED;
-use reeve_proto::v1::MovePhase;
+use reeve_proto::v1::{MoveComparison, MovePhase};
 use sqlx::PgConnection;
 use sqlx::postgres::PgConnectOptions;
 
@@ -74,13 +74,14 @@ struct Pair {
     target: Relation,
 }
 
-/// Returns report lines that state what was verified. Fails if anything differs, unless `accept` allows it.
+/// Returns what was verified, and when. Fails if anything differs, unless `accept` allows it.
 pub(super) async fn run<S: Switch>(
     monitor: &mut Monitor<'_, '_, S>,
     stream: &mut Stream,
     target: &PgConnectOptions,
     accept: Accept,
-) -> Result<Vec<String>, Error> {
+) -> Result<MoveComparison, Error> {
+    let (began, request) = (SystemTime::now(), monitor.permission.comparisons_requested);
     monitor.reporter.set_phase(MovePhase::Comparing);
     let (source, progress) = (monitor.source, monitor.reporter.progress.clone());
     let mut sessions = [reader(source).await?, login::connect(target).await?];
@@ -123,7 +124,14 @@ pub(super) async fn run<S: Switch>(
         }
     }
     proof.extend(not_checked(&differences.unchecked));
-    Ok(proof)
+    Ok(MoveComparison { time: Some(began.into()), request, results: proof })
+}
+
+/// A comparison's lines for the report.
+pub(super) fn proof(comparison: &MoveComparison) -> Vec<String> {
+    let began = comparison.time.and_then(|time| jiff::Timestamp::from_second(time.seconds).ok());
+    let began = began.map(|time| format!("the last comparison with the source began at {time}"));
+    began.into_iter().chain(comparison.results.iter().cloned()).collect()
 }
 
 /// A report line that lists the unchecked items. Returns `None` if everything was checked.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! catch up ─► compare ─► copy the remainder ─► wait for permission ─► switch
-//!                                                      ▲────────────── called off
+//!                ▲                                  │  ▲────────────── called off
+//!                └────────────── on request ────────┘
 //! ```
 //! After a transient error all sessions are opened again, except the replication connection. Replacing that connection
 //! would make the source decode old WAL again, and would drop a temporary slot.
@@ -20,7 +21,7 @@ use super::monitor::{Monitor, Reporter};
 use super::remainder::Remainder;
 use super::source::Source;
 use super::stream::Stream;
-use super::switch::{Attempts, Switch};
+use super::switch::{Attempts, Outcome, Switch};
 use super::{compare, publication, slot};
 use crate::backoff::Backoff;
 use crate::cdc::connection::Connection;
@@ -66,7 +67,6 @@ pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>
         attempts: Attempts::new(follow.max_pause, follow.transaction_wait),
         follow,
         stream: None,
-        compared: None,
     };
     let mut backoff = Backoff::between(Duration::from_millis(100), Duration::from_secs(2));
     let mut failing: Option<(Instant, Instant)> = None;
@@ -120,8 +120,6 @@ struct Follower<'a, S> {
     reporter: Reporter<'a, S>,
     attempts: Attempts,
     stream: Option<Stream>,
-    /// The comparison's report lines, once it has run.
-    compared: Option<Vec<String>>,
 }
 
 impl<S: Switch> Follower<'_, S> {
@@ -172,17 +170,24 @@ impl<S: Switch> Follower<'_, S> {
         let mut monitor = Monitor::new(source, admin, &mut self.reporter);
         let mark = monitor.mark().await?;
         monitor.catch_up(stream, mark).await?;
-        let mut proof = match &mut self.compared {
-            Some(proof) => proof.clone(),
-            none => none.insert(compare::run(&mut monitor, stream, target, accept).await?).clone(),
-        };
-        progress.begin("following", 0, "");
-        let mut remainder = Remainder::open(source, target, progress, accept.allows_rows()).await?;
-        let Some(switched) = self.attempts.run(&mut monitor, stream, &mut remainder).await? else {
-            return Ok(None);
-        };
-        proof.extend(remainder.proof());
-        proof.push(switched);
-        Ok(Some(proof))
+        loop {
+            if monitor.is_comparison_due() {
+                let comparison = compare::run(&mut monitor, stream, target, accept).await?;
+                monitor.reporter.status.comparison = Some(comparison);
+            }
+            progress.begin("following", 0, "");
+            let mut remainder = Remainder::open(source, target, progress, accept.allows_rows()).await?;
+            match self.attempts.run(&mut monitor, stream, &mut remainder).await? {
+                Outcome::ComparisonDue => {}
+                Outcome::Interrupted => return Ok(None),
+                Outcome::Complete(switched) => {
+                    let mut proof =
+                        Vec::from_iter(monitor.reporter.status.comparison.iter().flat_map(compare::proof));
+                    proof.extend(remainder.proof());
+                    proof.push(switched);
+                    return Ok(Some(proof));
+                }
+            }
+        }
     }
 }

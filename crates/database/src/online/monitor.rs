@@ -80,6 +80,12 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         }
     }
 
+    /// Whether the copy has never been compared with the source, or an operator has asked for that since.
+    pub(super) fn is_comparison_due(&self) -> bool {
+        let last = self.reporter.status.comparison.as_ref();
+        last.is_none_or(|last| last.request < self.permission.comparisons_requested)
+    }
+
     /// The source's flush LSN. The source can send WAL only up to this position.
     pub(super) async fn flushed(&mut self) -> Result<u64, Error> {
         let lsn: i64 = sqlx::query_scalar(FLUSHED).fetch_one(&mut self.admin).await?;

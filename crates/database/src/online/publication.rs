@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::PgConnection;
 use tokio::time::{Instant, sleep};
 
-use super::fingerprint::Fingerprint;
+use super::fingerprint::{Fingerprint, Objects};
 use super::identity::{self, Candidate, Former};
 use super::source::{self, Source};
 use super::{slot, tables};
@@ -88,6 +88,9 @@ struct Record {
 struct Baseline {
     history: String,
     fingerprint: Fingerprint,
+    /// `None` if there are too many objects, or release 0.3 wrote the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    objects: Option<Objects>,
 }
 
 /// Creates the move's publication, adds the tables, and records the schema's fingerprint. Safe to repeat. Returns the
@@ -116,6 +119,7 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
             record.baseline = Some(Baseline {
                 history: sqlx::query_scalar(HISTORY).fetch_one(&mut session).await?,
                 fingerprint: Fingerprint::read(&mut session, name).await?,
+                objects: Objects::read(&mut session, name).await?,
             });
         }
         for former in missing.iter().filter_map(|one| one.former.as_ref()) {
@@ -144,7 +148,7 @@ pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Er
         let why = "the source has failed over or was replaced since the copy began; start again";
         return Err(Error::permanent(slot::GAP, why));
     }
-    baseline.fingerprint.check(&Fingerprint::read(session, source.name()).await?)
+    baseline.fingerprint.check(baseline.objects.as_ref(), session, source.name()).await
 }
 
 /// Stops publishing if DDL has removed a table's replica identity, so that PostgreSQL accepts updates to that table

@@ -91,6 +91,9 @@ pub struct Permission {
     pub may_switch: bool,
     /// If true, transactions that are still open after `transaction_wait` are terminated.
     pub force: bool,
+    /// How often an operator has asked to repeat the comparison. The switch does not begin before the last request is
+    /// answered.
+    pub comparisons_requested: u32,
     /// Why the switch may not begin, as a message for the operator.
     pub waiting_for: String,
 }
@@ -117,6 +120,15 @@ struct Attempt<'a, 'b, 'c, S> {
     /// What the attempt is currently waiting for, as text for the operator.
     doing: String,
     closed_at: Option<Instant>,
+}
+
+/// Why [`Attempts::run`] has returned.
+pub(super) enum Outcome {
+    /// The copy is complete. The text is a line for the report.
+    Complete(String),
+    /// An attempt was interrupted during a statement, so the move's sessions cannot be used again.
+    Interrupted,
+    ComparisonDue,
 }
 
 /// How the clients' pause ended.
@@ -146,14 +158,13 @@ impl Attempts {
         }
     }
 
-    /// Makes attempts until the copy is complete, and returns a line for the report. Returns `None` if an attempt was
-    /// interrupted during a statement. The move's sessions cannot be used again in that case.
+    /// Makes attempts until the copy is complete, or until the caller has other work to do first.
     pub(super) async fn run<S: Switch>(
         &mut self,
         monitor: &mut Monitor<'_, '_, S>,
         stream: &mut Stream,
         remainder: &mut Remainder,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Outcome, Error> {
         let identities = publication::identities(monitor.source).await?;
         let own = sqlx::query_scalar(OWN_PIDS).bind(monitor.source.name());
         let mut own_pids: Vec<i32> = own.fetch_all(&mut monitor.admin).await?;
@@ -172,6 +183,9 @@ impl Attempts {
         loop {
             attempt.monitor.reporter.status.set_phase(MovePhase::Ready);
             while let Some(obstacle) = self.obstacle(&mut attempt).await? {
+                if attempt.monitor.is_comparison_due() {
+                    return Ok(Outcome::ComparisonDue);
+                }
                 attempt.monitor.reporter.wait_for(&obstacle);
                 attempt.monitor.step(attempt.stream, NO_LIMIT, WAIT_SLICE).await?;
                 is_prepared = false;
@@ -185,7 +199,7 @@ impl Attempts {
 
             let ending = self.pause(&mut attempt, &identities).await;
             if let (Ok(Ending::Complete), Some(closed_at)) = (&ending, attempt.closed_at) {
-                return Ok(Some(format!(
+                return Ok(Outcome::Complete(format!(
                     "applied {} changed rows; the copy was complete {} ms after the source was closed, in attempt {}",
                     attempt.stream.rows(),
                     closed_at.elapsed().as_millis(),
@@ -210,7 +224,7 @@ impl Attempts {
                     );
                     return Err(Error::permanent(PAUSE_TOO_LONG, why));
                 }
-                return Ok(None);
+                return Ok(Outcome::Interrupted);
             }
         }
     }
@@ -221,7 +235,7 @@ impl Attempts {
         attempt: &mut Attempt<'_, '_, '_, S>,
     ) -> Result<Option<String>, Error> {
         let permission = attempt.monitor.permission.clone();
-        if !permission.may_switch {
+        if !permission.may_switch || attempt.monitor.is_comparison_due() {
             return Ok(Some(permission.waiting_for));
         }
         if let Some(prepared) = prepared(&mut attempt.monitor.admin).await? {

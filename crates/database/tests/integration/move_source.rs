@@ -218,6 +218,16 @@ async fn ddl_changes_the_fingerprint_and_maintenance_does_not(postgres: &Postgre
         publication::create(&source, &Progress::default()).await.unwrap();
     }
 
+    let ddl =
+        "DROP TABLE another; CREATE VIEW seen AS SELECT 'secret'::text; COMMENT ON INDEX by_note IS 'secret'";
+    run(&mut owner, ddl).await.unwrap();
+    let error = publication::check(&source, &mut admin).await.unwrap_err().to_string();
+    let named =
+        "): table public.another was dropped; table public.keyed was altered; view public.seen was created. ";
+    assert!(error.contains(named) && !error.contains("secret"), "{error}");
+    publication::remove(&source).await.unwrap();
+    publication::create(&source, &Progress::default()).await.unwrap();
+
     assert!(!publication::stop_if_unfit(&source).await.unwrap());
     run(&mut owner, "ALTER TABLE keyed DROP CONSTRAINT keyed_pkey").await.unwrap();
     assert!(publication::stop_if_unfit(&source).await.unwrap());

@@ -257,7 +257,8 @@ impl Command {
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
                 Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .detail(move || if order.force { "forced" } else { "" }.to_owned()),
+                    .since_if(RELEASE_0_4, order.compare_only)
+                    .detail(move || if order.compare_only { "compare only" } else if order.force { "forced" } else { "" }.to_owned()),
             Command::SetMoveHold(order) => {
                 let name = if order.hold { "move.hold" } else { "move.end_hold" };
                 Description::new(RELEASE_0_3, name, Requirement::Agent(&order.agent), Effect::Plain)

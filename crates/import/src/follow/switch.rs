@@ -117,6 +117,7 @@ async fn permission(run: &Run<'_>, operation: v1::Operation) -> Result<Permissio
     Ok(Permission {
         may_switch: obstacle.is_none(),
         force: status.switch_forced,
+        comparisons_requested: status.comparisons_requested,
         waiting_for: obstacle.unwrap_or_default(),
     })
 }

@@ -276,7 +276,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
                 move_options(),
             ]),
         ),
-        unknown("BackupService/SwitchTenant", json!({}), vec![("force", ANY)]),
+        unknown("BackupService/SwitchTenant", json!({}), vec![("force", ANY), ("compare_only", ANY)]),
         unknown(
             "BackupService/CloneTenant",
             json!({"source": latest, "slug": "copy"}),

@@ -249,6 +249,7 @@ impl Switch for MoveSwitch<'_> {
                 Permission {
                     may_switch: answer.may_switch && stream.is_none(),
                     force: answer.force,
+                    comparisons_requested: answer.comparisons_requested,
                     waiting_for: stream.unwrap_or(answer.waiting_for),
                 }
             }

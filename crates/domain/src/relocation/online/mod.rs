@@ -81,6 +81,9 @@ pub struct Online {
     pub start_lsn: u64,
     pub is_switch_requested: bool,
     pub is_switch_forced: bool,
+    /// How often an operator has asked to repeat the comparison of the copy with its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparisons_requested: Option<u32>,
     pub hold: Option<Hold>,
     pub closed: Option<Closed>,
     pub switched: Option<Stamp>,
@@ -115,6 +118,19 @@ pub struct MoveProgress {
     pub waiting_for: String,
     pub switch_attempts: u32,
     pub applied_rows: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
+}
+
+/// The last comparison of a copy with its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Comparison {
+    /// When it began, in microseconds since the Unix epoch.
+    pub micros: Option<i64>,
+    /// `Online::comparisons_requested` when it began.
+    pub request: u32,
+    pub results: Vec<String>,
 }
 
 impl Options {

@@ -20,6 +20,8 @@ use crate::values::Name;
 pub const MOVE_GAP: &str = "MOVE_GAP";
 /// The failure code of a move whose target did not take over during the pause.
 pub const SWITCH_FAILED: &str = "SWITCH_FAILED";
+/// The capability of an agent that repeats the comparison on request, and reports its result.
+pub const COMPARE_CAPABILITY: &str = "repeat_comparison";
 /// How often a hold's renewal is written to the Raft log. From the log, even a new leader can see whether the agent
 /// has stopped renewing the hold.
 const RENEW_MS: u64 = 3_000;
@@ -55,6 +57,9 @@ pub struct Request {
     pub tenant: TenantId,
     /// Terminate any open transactions that block the switch. Otherwise, they make the attempt to switch fail.
     pub force: bool,
+    /// Compare the copy with its source again, instead of requesting the switch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compare_only: bool,
 }
 
 /// The command with which an agent starts, renews or ends a hold.
@@ -80,11 +85,36 @@ pub(crate) fn request(state: &mut State, at: Stamp, order: &Request) -> Result<C
             "no online move or import is waiting to switch it; `reeve op ls` lists its operations",
         ));
     };
-    if let Some(online) = super::of_mut(&mut operation) {
-        online.is_switch_requested = true;
-        online.is_switch_forced = order.force;
+    if order.compare_only {
+        check_comparison(state, at, &operation, order)?;
+    }
+    match super::of_mut(&mut operation) {
+        Some(online) if order.compare_only => {
+            online.comparisons_requested = Some(online.comparisons_requested.unwrap_or(0).saturating_add(1));
+        }
+        Some(online) => (online.is_switch_requested, online.is_switch_forced) = (true, order.force),
+        None => {}
     }
     Ok(operation::store(state, at, operation))
+}
+
+/// Refuses a comparison that might not run before the switch.
+fn check_comparison(state: &State, at: Stamp, operation: &Operation, order: &Request) -> Result<(), Refusal> {
+    if order.force {
+        return Err(Refusal::field("force", "cannot be used with compare_only"));
+    }
+    let tenant = state.tenant(&order.tenant)?;
+    if is_holding(operation) || waits_for_operator(state, operation, at).is_none() {
+        return Err(
+            tenant.wrong_state("its switch may begin at any moment, so it is too late to compare again")
+        );
+    }
+    match state.group(&tenant.placement.group)?.primary_member() {
+        Some(member) if !member.facts.steps.contains(COMPARE_CAPABILITY) => {
+            Err(member.refusal_for(state, COMPARE_CAPABILITY))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the operation that is named in `order`. Refuses unless `order` is for that operation's current attempt at

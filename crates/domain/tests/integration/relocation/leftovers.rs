@@ -5,11 +5,11 @@ use reeve_domain::cluster::{registry_restore, version};
 use reeve_domain::machine::operation::{self, Goal, Kind, Outcome, Status, StepState};
 use reeve_domain::relocation::leftovers;
 use reeve_domain::relocation::online::Options;
-use reeve_domain::tenant::data_copies;
+use reeve_domain::tenant::location_history;
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
 use super::online::order;
-use crate::backup::fixture::{DAY, assert_refused, tenant};
+use crate::backup::fixture::{assert_refused, tenant};
 use crate::backup::wal_archive::archiving;
 use crate::fixture::{ADMIN, TestCluster, name};
 
@@ -85,11 +85,8 @@ fn a_cancelled_move_frees_the_tenant_and_its_fenced_target_is_cleaned_up_later()
 #[test]
 fn a_leftover_counts_as_a_copy_of_the_data_until_it_is_removed() {
     let mut world = with_leftover();
-    world.now += 30 * DAY;
-    let is_listed = |world: &TestCluster| {
-        let copies = data_copies::of(&world.state, &world.state.tenants[&tenant(1)]);
-        copies.iter().any(|(_, what)| what == "the copy of an undone move on vn-2")
-    };
+    let is_listed =
+        |world: &TestCluster| location_history::holders(&world.state, &tenant(1)).contains(&name("vn-2"));
     assert!(is_listed(&world));
     let removal = start_removal(&mut world).unwrap();
     world.finish(&removal);

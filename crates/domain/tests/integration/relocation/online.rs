@@ -57,7 +57,11 @@ pub fn order(operation: OperationId, options: Options) -> move_tenant::Start {
 }
 
 pub fn switch_request(force: bool) -> backup::Command {
-    backup::Command::Switch(switch::Request { tenant: tenant(1), force })
+    backup::Command::Switch(switch::Request { tenant: tenant(1), force, compare_only: false })
+}
+
+fn compare_request(force: bool) -> backup::Command {
+    backup::Command::Switch(switch::Request { tenant: tenant(1), force, compare_only: true })
 }
 
 fn drain(options: Options) -> backup::Command {
@@ -99,6 +103,7 @@ pub fn grown_commands() -> Vec<(&'static str, Command)> {
     let mut commands = vec![
         ("Backup.Move.options", Command::Backup(moving)),
         ("Backup.Evacuate.options", Command::Backup(drain(EVERY_OPTION))),
+        ("Backup.Switch.compare_only", Command::Backup(compare_request(false))),
         ("Backup.Import.follow", Command::Backup(import(&world, SwitchMode::Now))),
         ("Backup.Import.rehearsal", Command::Backup(rehearsal(&world, None))),
     ];
@@ -411,6 +416,21 @@ fn the_switch_waits_for_the_maintenance_window_or_for_an_operator() {
 }
 
 #[test]
+fn the_comparison_can_be_repeated_only_while_the_switch_waits_for_an_operator() {
+    let (mut world, id) = following(MANUAL);
+    assert_refused(world.backup(compare_request(false)), "vn-1");
+    report_facts(&mut world, "vn-1", |facts| facts.steps.extend([switch::COMPARE_CAPABILITY.to_owned()]));
+    assert_refused(world.backup(compare_request(true)), "compare_only");
+    for count in [1, 2] {
+        world.backup(compare_request(false)).unwrap();
+        assert_eq!(online::of(world.op(&id)).unwrap().comparisons_requested, Some(count));
+        assert!(waits_for(&world, &id).contains("reeve tenant switch"));
+    }
+    world.backup(switch_request(false)).unwrap();
+    assert_refused(world.backup(compare_request(false)), "too late");
+}
+
+#[test]
 fn only_the_current_attempt_of_a_step_can_pause_clients() {
     let (mut world, id) = following(AUTOMATIC);
     let earlier = hold_order(&world, &id, true);
@@ -716,7 +736,7 @@ fn an_online_import_activates_the_tenant_after_the_copy_is_finished() {
     let id = world.operation(9);
     world.run_until(&id, Goal::ReceiveChanges);
     assert_eq!(waits_for(&world, &id), "`reeve tenant switch imported`");
-    let request = switch::Request { tenant: tenant(9), force: false };
+    let request = switch::Request { tenant: tenant(9), force: false, compare_only: false };
     world.backup(backup::Command::Switch(request)).unwrap();
     assert_eq!(waits_for(&world, &id), "");
     world.run_until(&id, Goal::FinishCopy);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_client::v1;
 use reeve_local::{Fleet, until};
 
 use super::{BEFORE_HOLD, BEFORE_REPORT, wait_for};
@@ -26,7 +27,7 @@ async fn a_failed_or_cancelled_online_move_leaves_the_tenant_on_the_source() -> 
     wait_ready(&app, &moving.id).await?;
     app.sql(TENANT, "ALTER TABLE patient ADD note text").await?;
     app.admit(TENANT, 1).await?;
-    app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "column").await?;
+    app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "table public.patient was altered").await?;
     expect_working(&app).await.context("after DDL")?;
 
     // Change the schema after the move has closed the source to clients. Only the final check of the switch can
@@ -49,6 +50,21 @@ async fn a_failed_or_cancelled_online_move_leaves_the_tenant_on_the_source() -> 
     let differences = "index public.patient_name_idx is missing; table ward.visit has rows that differ";
     app.undone(moving, "COPY_DIFFERS", differences).await?;
     expect_working(&app).await.context("after a copy that differs from the source")?;
+
+    let moving = start_move(&app, MANUAL).await?;
+    wait_ready(&app, &moving.id).await?;
+    app.expect("tenant switch hue --compare-only", 0, &["compared", "tables match the source"])?;
+    target.ask(&copy_on(&fleet).await?, "UPDATE ward.visit SET day = day + 1 WHERE patient = 7").await?;
+    app.expect("tenant switch hue --compare-only --no-wait", 0, &[])?;
+    // The switch must wait for the comparison. This request is refused if the comparison has already failed.
+    let request = v1::SwitchTenantRequest {
+        request_id: reeve_client::request_id(),
+        tenant: TENANT.to_owned(),
+        ..Default::default()
+    };
+    let _ = fleet.api().backups().switch_tenant(request).await;
+    app.undone(moving, "COPY_DIFFERS", "table ward.visit has rows that differ").await?;
+    expect_working(&app).await.context("after a repeated comparison")?;
 
     failpoints.set(BEFORE_REPORT)?;
     let moving = start_move(&app, "hue --to eu").await?;

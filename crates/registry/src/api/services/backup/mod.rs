@@ -440,7 +440,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Switch(switch::Request { tenant, force: wire.force });
+        let command =
+            Command::Switch(switch::Request { tenant, force: wire.force, compare_only: wire.compare_only });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::SwitchTenantResponse { operation }))
     }

@@ -138,7 +138,7 @@ async fn an_online_move_is_planned_then_pauses_clients_and_switches_on_request()
     assert_eq!(status_of(&world, &moving).await.progress, None, "the agent has reported no lag");
 
     let switch =
-        v1::SwitchTenantRequest { request_id: id(), tenant: "hue".into(), force: true, validate_only: false };
+        v1::SwitchTenantRequest { request_id: id(), tenant: "hue".into(), force: true, ..Default::default() };
     backups.switch_tenant(switch).await.unwrap();
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     // Put the resolution in the node's cache. The later `resolve` call must not return this outdated result.

@@ -6,6 +6,7 @@ mod canonical;
 pub mod codec;
 pub mod error;
 pub mod paging;
+mod phases;
 mod redacted;
 mod rpc;
 pub mod server_ca;
@@ -14,6 +15,7 @@ mod unary;
 pub mod values;
 
 pub use canonical::CanonicalRequest;
+pub use phases::{Phase, phases};
 pub use rpc::{Rpc, Signature};
 pub use step_label::step_label;
 

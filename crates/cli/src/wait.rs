@@ -1,4 +1,5 @@
-//! Waits for an operation, prints its steps as they happen, and maps its outcome to an exit code.
+//! Waits for an operation, prints its steps as they happen, and maps its outcome to an exit code. For a move, it
+//! prints phases instead, and only the steps that need attention.
 //!
 //! ```text
 //! watch ─► step lines ─► done 0 · undone 8 · stuck 9 · timeout 7 · Ctrl-C 130 (the operation continues)
@@ -11,6 +12,8 @@ use clap::Args;
 use reeve_client::grpc::Api;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{self, WatchOperationRequest, step};
+use reeve_domain::machine::frozen_text::{ACCEPTED, NOT_CHECKED};
+use reeve_proto::{Phase, phases};
 use tokio::sync::Notify;
 
 use crate::failure::{Exit, Failure};
@@ -105,6 +108,12 @@ pub async fn until_ready(session: &Session, id: &str) -> Result<v1::Operation, F
     follow(session, id, progress).await
 }
 
+/// Like [`until_ended`], but returns early once a move's copy has been compared for the request with this number.
+pub async fn until_compared(session: &Session, id: &str, request: u32) -> Result<v1::Operation, Failure> {
+    let progress = Progress { stops_when_compared: Some(request), ..Progress::default() };
+    follow(session, id, progress).await
+}
+
 /// Like [`until_ended`], but also prints the operation as a line of JSON after each change.
 pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let progress = Progress { tells_all: true, ..Progress::default() };
@@ -187,7 +196,12 @@ async fn stream(
             session.say(&format!(" {} {text}", session.paint(line.colour, line.mark)));
         }
         let is_requested = operation.move_status.as_ref().is_some_and(|status| status.switch_requested);
-        if has_ended(&operation) || progress.stops_when_ready && is_ready(&operation) && !is_requested {
+        let compared = of_move.and_then(|now| now.comparison.as_ref()).map(|last| last.request);
+        let is_compared = progress.stops_when_compared.is_some_and(|request| compared >= Some(request));
+        if has_ended(&operation)
+            || is_compared
+            || progress.stops_when_ready && is_ready(&operation) && !is_requested
+        {
             return Ok(Some(operation));
         }
         if !progress.is_quiet {
@@ -236,6 +250,7 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
+    reported_phases: BTreeMap<&'static str, step::State>,
     /// The most recently printed value of the operation's `waits_for`. It explains why the operation is queued, or
     /// lists the clients that a password rotation is waiting for.
     waits_for: String,
@@ -243,6 +258,7 @@ struct Progress {
     tells_all: bool,
     is_quiet: bool,
     stops_when_ready: bool,
+    stops_when_compared: Option<u32>,
     has_no_limit: bool,
     has_reported_plan: bool,
     /// For a move: the last known phase, and what the move was waiting for.
@@ -262,11 +278,18 @@ impl Progress {
         if operation.state() == State::Queued {
             changes.extend(self.new_wait(operation, "queued"));
         }
+        // JSON is printed after each change of a step, so it needs the steps.
+        let phases = if self.tells_all { Vec::new() } else { phases(operation) };
+        for phase in &phases {
+            if self.reported_phases.insert(phase.label, phase.state()) != Some(phase.state()) {
+                changes.extend(phase_change(phase));
+            }
+        }
         for (at, step) in operation.steps.iter().enumerate() {
             let now = (step.state(), step.attempt);
             let before = self.reported.insert(at, now);
             let is_news = before.map_or(now.0 != step::State::Waiting, |before| before != now);
-            if is_news {
+            if is_news && (phases.is_empty() || needs_attention(step)) {
                 changes.push(change(step));
             }
         }
@@ -305,7 +328,7 @@ impl Progress {
     }
 
     /// Returns a line when an online move enters a new phase or starts to wait for something else. This covers only
-    /// the phases within the step `follow_changes`. The other phases are separate steps, which are printed anyway.
+    /// the phases within the step `follow_changes`. The other phases are printed anyway.
     fn new_phase(&mut self, status: &v1::MoveStatus) -> Option<String> {
         use v1::MovePhase::{CatchingUp, Comparing, Ready, Switching};
         let progress = status.progress.as_ref()?;
@@ -333,14 +356,42 @@ fn fitted(text: &str, width: Option<usize>) -> String {
     }
 }
 
-fn change(step: &v1::Step) -> ProgressLine {
-    let state = step.state();
-    let (mark, colour) = match state {
+/// Whether a step's line would show an error, a skipped check or an accepted difference.
+fn needs_attention(step: &v1::Step) -> bool {
+    let last = step.proof.last().filter(|_| step.state() == step::State::Done);
+    !step.error.is_empty()
+        || last.is_some_and(|line| line.starts_with(NOT_CHECKED) || line.starts_with(ACCEPTED))
+}
+
+/// The line for a phase's new state. A failure has no such line, because the failed step is printed.
+fn phase_change(phase: &Phase<'_>) -> Option<ProgressLine> {
+    let state = phase.state();
+    let description = match state {
+        step::State::Waiting | step::State::Failed => return None,
+        step::State::Open => String::new(),
+        step::State::Done => took(phase.start_time(), phase.end_time()),
+        state => plain(state.as_str_name(), "STATE_"),
+    };
+    let (mark, colour) = mark_of(state);
+    Some(ProgressLine {
+        mark,
+        colour,
+        text: format!("{:<18} {description}", phase.label).trim_end().to_owned(),
+    })
+}
+
+fn mark_of(state: step::State) -> (&'static str, Colour) {
+    match state {
         step::State::Done => ("✓", Colour::Green),
         step::State::Failed => (FAILED, Colour::Red),
         step::State::Undoing | step::State::Undone => ("↶", Colour::Yellow),
         step::State::Waiting | step::State::Open | step::State::Unspecified => ("▸", Colour::Yellow),
-    };
+    }
+}
+
+fn change(step: &v1::Step) -> ProgressLine {
+    let state = step.state();
+    let (mark, colour) = mark_of(state);
     let mut description = match state {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
@@ -415,6 +466,26 @@ mod tests {
         assert_eq!(lines(0, "the window"), first);
         assert!(lines(7, "the window").is_empty());
         assert_eq!(lines(7, "a transaction"), ["ready: lag 7 B, waits for a transaction"]);
+    }
+
+    #[test]
+    fn a_move_prints_its_phases_and_only_the_steps_that_have_an_error() {
+        use step::State::{Done, Open, Waiting};
+        let mut progress = Progress::default();
+        let mut lines = |states: [step::State; 3], error: &str| {
+            let mut moving = operation(State::Running, &states.map(|state| (state, 1 + error.len() as u32)));
+            moving.set_kind(v1::operation::Kind::Move);
+            moving.steps[2].name = "load_database".into();
+            moving.steps[2].error = error.into();
+            Vec::from_iter(progress.changes(&moving).iter().map(|c| format!("{} {}", c.mark, c.text)))
+        };
+        assert_eq!(lines([Open, Waiting, Waiting], ""), ["▸ prepare"]);
+        assert!(lines([Done, Open, Waiting], "").is_empty());
+        assert_eq!(lines([Done, Done, Open], ""), ["✓ prepare", "▸ copy"]);
+        assert_eq!(
+            lines([Done, Done, Open], "x"),
+            ["▸ load database      agent/vn-1       open, attempt 2: x"]
+        );
     }
 
     #[test]

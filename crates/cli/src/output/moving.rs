@@ -7,7 +7,7 @@ use std::fmt;
 use reeve_client::v1::{self, MovePhase};
 use serde::Serialize;
 
-use crate::output::{Page, bytes, col, plain, rough, table, wrap};
+use crate::output::{Page, bytes, col, plain, rough, table, time, to_the_second, wrap};
 
 /// Formats a move's phase, copied bytes, lag and remaining time as one line.
 pub fn progress_line(progress: &v1::MoveProgress) -> String {
@@ -35,9 +35,19 @@ pub struct MoveProgress {
     pub waiting_for: String,
     pub switch_attempts: u32,
     pub applied_rows: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
     /// Whether this phase has a replication lag to show.
     #[serde(skip)]
     follows: bool,
+}
+
+/// The last comparison of the copy with its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Comparison {
+    /// When it began.
+    pub time: String,
+    pub results: Vec<String>,
 }
 
 impl From<&v1::MoveProgress> for MoveProgress {
@@ -52,6 +62,10 @@ impl From<&v1::MoveProgress> for MoveProgress {
             waiting_for: wire.waiting_for.clone(),
             switch_attempts: wire.switch_attempts,
             applied_rows: wire.applied_rows,
+            comparison: wire
+                .comparison
+                .as_ref()
+                .map(|last| Comparison { time: time(last.time), results: last.results.clone() }),
             follows: matches!(wire.phase(), MovePhase::CatchingUp | MovePhase::Ready),
         }
     }
@@ -223,7 +237,7 @@ impl From<&v1::MoveStatus> for MoveStatus {
 
 impl MoveStatus {
     /// The move's rows in an operation's page. Empty values are not shown.
-    pub fn facts(&self) -> [(&'static str, String); 7] {
+    pub fn facts(&self) -> [(&'static str, String); 8] {
         let plan = &self.plan;
         let route = match self.from_group.as_str() {
             "" => format!("to {}", self.to_group),
@@ -231,11 +245,15 @@ impl MoveStatus {
         };
         let mode = plan.online.map_or("not checked whether it can move online", |_| plan.mode());
         let expected = plan.expected_pause_ms.filter(|_| self.paused_ms.is_none());
+        let compared = self.progress.as_ref().and_then(|progress| progress.comparison.as_ref());
+        let compared =
+            compared.map(|last| format!("{}\n{}", to_the_second(&last.time), last.results.join("\n")));
         let in_pause = plan.pause_bytes.filter(|size| *size > 0);
         [
             ("move", format!("{route}, {mode}")),
             ("why offline", plan.obstacles.join("\n")),
             ("phase", self.progress.as_ref().map(ToString::to_string).unwrap_or_default()),
+            ("compared", compared.unwrap_or_default()),
             ("expected pause", expected.map(short_time).unwrap_or_default()),
             ("copied in the pause", in_pause.map(bytes).unwrap_or_default()),
             ("paused", self.paused_ms.map(short_time).unwrap_or_default()),

@@ -509,7 +509,8 @@ pub(super) const CODES: &[Row] = &[
         "SCHEMA_CHANGED_DURING_MOVE",
         "DDL ran in the source during an online move or import, and the copy does not have it. The tenant \
          keeps serving from its source.",
-        "Pause whatever runs DDL, such as a job that creates partitions, and start again. Or move with `--offline`.",
+        "The message names the objects. Pause whatever runs DDL, such as a job that creates partitions, and start \
+         again. Or move with `--offline`.",
     ),
     (
         "COPY_DIFFERS",

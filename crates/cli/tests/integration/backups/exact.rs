@@ -138,8 +138,8 @@ async fn expect_results(app: &Channel<'_>, slug: &str, cases: &[(&str, &str, &st
 async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
     app.expect("tenant create hue --region vn --allow-region eu --channel exact", 0, &[])?;
     expect_results(app, "hue", &CASES).await.context("before")?;
-    let output = app.expect("tenant move hue --to eu", 0, &["row hashes match the backup"])?;
-    ensure!(!output.contains("not checked"), "{output}");
+    let steps = app.admin.json("tenant move hue --to eu", 0)?["steps"].to_string();
+    ensure!(steps.contains("row hashes match the backup") && !steps.contains("not checked"), "{steps}");
     expect_results(app, "hue", &CASES).await.context("moved")?;
     // After the move, new rows still get their generated column, and a refresh runs the view's original query.
     let write = "SET search_path = public; REFRESH MATERIALIZED VIEW wards; \

@@ -88,7 +88,7 @@ async fn limits_prevent_an_offline_move(app: &Hospitals<'_>) -> Result<()> {
     let limited = "tenant move vinh --to eu --max-pause 4s";
     app.expect(&format!("{limited} --dry-run"), 4, &["exceeds --max-pause", OBSTACLE])?;
     let output = app.expect(limited, 8, &["PAUSE_TOO_LONG", OBSTACLE])?;
-    ensure!(!output.contains("freeze writes"), "{output}");
+    ensure!(!output.contains("▸ copy"), "{output}");
     let refused = ["1 of 2 tenants would not move", "vinh: the expected pause"];
     app.expect("group drain vn-1 --to eu --max-pause 4s --dry-run", 4, &refused)?;
     let manual = "tenant move vinh --to eu --switch manual";

@@ -51,6 +51,7 @@ pub(super) fn all() -> Vec<ChangeRoute> {
         route("/maintenance/{maintenance}/cancel", Action::ChangeTenant, &maintenance::Manage::Cancel),
         route("/maintenance/{maintenance}/retry", Action::ChangeTenant, &maintenance::Manage::Retry),
         route("/tenants/{tenant}/move", Action::ChangeTenant, &moving::Move),
+        route("/tenants/{tenant}/compare", Action::ChangeTenant, &moving::Compare),
         route("/tenants/{tenant}/switch", Action::ChangeTenant, &moving::Switch),
         route("/tenants/{tenant}/restore", Action::DeleteTenant, &restore::Restore),
         route("/tenants/{tenant}/undo-restore", Action::DeleteTenant, &restore::Undo),

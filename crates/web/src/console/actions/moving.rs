@@ -116,6 +116,34 @@ impl Change for Move {
     }
 }
 
+pub(super) struct Compare;
+
+#[tonic::async_trait]
+impl Change for Compare {
+    async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
+        let tenant = tenant::get(visit).await?;
+        let title = visit.fill("Compare {} with its copy", &[&tenant.slug]);
+        let effect = visit.t("The copy is compared with its source while the tenant keeps working. A difference ends the move, and discards the copy.");
+        Ok(about(&tenant, title, effect, visit.t("Compare again")))
+    }
+
+    async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
+        let request = v1::SwitchTenantRequest {
+            request_id: attempt.request_id,
+            tenant: attempt.subject,
+            force: false,
+            compare_only: true,
+            validate_only: attempt.validate_only,
+        };
+        let response = BackupServiceClient::new(visit.channel())
+            .switch_tenant(visit.change_with_reason(request))
+            .await?
+            .into_inner();
+        let command = arguments(&["tenant", "switch", visit.target(), "--compare-only"], &[]);
+        Ok(Outcome::of_operation(visit, command, response.operation))
+    }
+}
+
 pub(super) struct Switch;
 
 #[tonic::async_trait]
@@ -143,6 +171,7 @@ impl Change for Switch {
             request_id: attempt.request_id,
             tenant: attempt.subject,
             force,
+            compare_only: false,
             validate_only: attempt.validate_only,
         };
         let response = BackupServiceClient::new(visit.channel())

@@ -24,7 +24,7 @@ pub(super) fn section(visit: &Visit, operation: &v1::Operation) -> Markup {
     facts.extend(status.progress.iter().flat_map(|now| progress(visit, now)));
     facts.extend(status.paused_ms.map(|ms| (visit.t("Observed pause"), length(visit, ms))));
     facts.retain(|(_, value)| !value.is_empty());
-    markup::section(visit.t("Move"), switch_button(visit, operation, status), markup::facts(facts))
+    markup::section(visit.t("Move"), switch_buttons(visit, operation, status), markup::facts(facts))
 }
 
 fn plan(visit: &Visit, status: &v1::MoveStatus) -> [(String, Markup); 4] {
@@ -47,7 +47,7 @@ fn plan(visit: &Visit, status: &v1::MoveStatus) -> [(String, Markup); 4] {
     ]
 }
 
-fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6] {
+fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 7] {
     let phase = match progress.phase() {
         MovePhase::Unspecified => visit.t("unknown"),
         MovePhase::Preparing => visit.t("preparing"),
@@ -83,6 +83,9 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
         0 => nothing(),
         attempts => text(visit.count(attempts)),
     };
+    let compared = progress.comparison.as_ref().map_or_else(nothing, |last| {
+        lines(std::iter::once(format::date(last.time)).chain(last.results.iter().map(message)))
+    });
     [
         (visit.t("Phase"), badge(Tone::Busy, phase)),
         (visit.t("Progress"), done),
@@ -90,13 +93,14 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
         (visit.t("Time left"), left.map_or_else(nothing, |ms| length(visit, ms))),
         (visit.t("Waits for"), message(&progress.waiting_for)),
         (visit.t("Attempts to switch"), attempts),
+        (visit.t("Last comparison"), compared),
     ]
 }
 
 /// The button that requests the final switch of an online move or import, which puts the tenant on the new database.
 /// The button stays visible after a switch has been requested, so that the user can request it again with the option
-/// to end long transactions.
-fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
+/// to end long transactions. Until the switch may begin, a second button repeats the comparison.
+fn switch_buttons(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
     let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);
     let can_switch =
@@ -104,9 +108,14 @@ fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStat
     if !can_switch || !visit.may(Action::ChangeTenant) {
         return nothing();
     }
-    let action = path(&["tenants", &operation.tenant_slug, "switch"]);
-    let action = with_query(&action, &[("subject", operation.tenant_id.as_str())]);
-    markup::button(Emphasis::Primary, action, visit.t("Switch"))
+    let button = |emphasis: Emphasis, action: &str, label: String| {
+        let action = path(&["tenants", &operation.tenant_slug, action]);
+        markup::button(emphasis, with_query(&action, &[("subject", operation.tenant_id.as_str())]), label)
+    };
+    let has_compared = status.progress.as_ref().is_some_and(|now| now.comparison.is_some());
+    let compare = (has_compared && !status.switch_requested && !status.may_switch)
+        .then(|| button(Emphasis::Plain, "compare", visit.t("Compare again")));
+    join(compare.into_iter().chain([button(Emphasis::Primary, "switch", visit.t("Switch"))]))
 }
 
 fn length(visit: &Visit, ms: u64) -> Markup {

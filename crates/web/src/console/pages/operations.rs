@@ -108,9 +108,7 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
         body.push(markup::notice(Tone::Neutral, message(&operation.waits_for)));
     }
     body.push(moves::section(visit, operation));
-    let headings = [visit.t("Step"), visit.t("State"), visit.t("Details"), visit.t("Took")];
-    let steps = operation.steps.iter().map(|step| step_row(visit, operation, step));
-    body.push(markup::section(visit.t("Steps"), nothing(), table(headings, steps, "")));
+    body.push(steps_section(visit, operation));
     let details = markup::facts(vec![
         (visit.t("Id"), code(&operation.id)),
         (visit.t("By"), text(visit.name(&operation.actor))),
@@ -131,6 +129,24 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
         refresh_ms: if has_ended { 5_000 } else { 1_000 },
         ..Page::live(kind(visit, operation), body)
     }
+}
+
+/// Shows an operation's steps. A move shows its phases, and has its steps in a collapsed table.
+fn steps_section(visit: &Visit, operation: &v1::Operation) -> Markup {
+    let headings = |first: String| [first, visit.t("State"), visit.t("Details"), visit.t("Took")];
+    let steps = operation.steps.iter().map(|step| step_row(visit, operation, step));
+    let steps = table(headings(visit.t("Step")), steps, "");
+    let phases = reeve_proto::phases(operation);
+    if phases.is_empty() {
+        return markup::section(visit.t("Steps"), nothing(), steps);
+    }
+    let phases =
+        table(headings(visit.t("Phase")), phases.iter().map(|phase| phase_row(visit, operation, phase)), "");
+    markup::section(
+        visit.t("Progress"),
+        nothing(),
+        join([phases, markup::expandable(visit.t("Steps"), steps)]),
+    )
 }
 
 fn kind(visit: &Visit, operation: &v1::Operation) -> String {
@@ -169,6 +185,11 @@ fn state_badge(visit: &Visit, operation: &v1::Operation) -> Markup {
 
 fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
     let (done, all) = (operation.cursor as usize, operation.steps.len());
+    let phases = reeve_proto::phases(operation);
+    if let Some(at) = phases.iter().position(|phase| phase.state() == v1::step::State::Open) {
+        let label = visit.t(phases[at].label);
+        return lines([text(&label), markup::bar(Tone::Busy, at as u64, phases.len() as u64, &label)]);
+    }
     match (operation.state(), operation.steps.get(done)) {
         (State::Running, Some(step)) => {
             let label = visit.fill("Step {} of {}", &[&(done + 1).to_string(), &all.to_string()]);
@@ -185,8 +206,21 @@ fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
     }
 }
 
-fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Markup; 4] {
-    let state = match step.state() {
+fn phase_row(visit: &Visit, operation: &v1::Operation, phase: &reeve_proto::Phase<'_>) -> [Markup; 4] {
+    let state = phase.state();
+    let is_open = matches!(state, v1::step::State::Open | v1::step::State::Undoing);
+    let errors = phase.steps.iter().map(|step| message(&step.error));
+    let end = phase.end_time().filter(|_| state == v1::step::State::Done);
+    [
+        text(visit.t(phase.label)),
+        step_badge(visit, state),
+        lines(errors.chain(is_open.then(|| message(&operation.waits_for)))),
+        muted(took(visit, phase.start_time(), end)),
+    ]
+}
+
+fn step_badge(visit: &Visit, state: v1::step::State) -> Markup {
+    match state {
         v1::step::State::Open => badge(Tone::Busy, visit.t("running")),
         v1::step::State::Done => badge(Tone::Good, visit.t("done")),
         v1::step::State::Failed => badge(Tone::Bad, visit.t("failed")),
@@ -194,7 +228,11 @@ fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Marku
             badge(Tone::Warning, visit.word(state.as_str_name()))
         }
         v1::step::State::Waiting | v1::step::State::Unspecified => muted(visit.t("waiting")),
-    };
+    }
+}
+
+fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Markup; 4] {
+    let state = step_badge(visit, step.state());
     let mut details =
         vec![message(&step.error), markup::block("muted", lines(step.proof.iter().map(message)))];
     if step.state() == v1::step::State::Open {
@@ -225,6 +263,26 @@ mod tests {
     use reeve_domain::access::role::Role;
 
     use super::*;
+
+    #[test]
+    fn a_move_shows_its_phases_and_collapses_its_steps() {
+        let visit = Visit::with_role(Role::Auditor, "");
+        let operation = v1::Operation {
+            kind: Kind::Move.into(),
+            state: State::Running.into(),
+            steps: vec![v1::Step {
+                name: "follow_changes".to_owned(),
+                state: v1::step::State::Open.into(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        assert!(current_step(&visit, &operation).to_string().contains("catch up"));
+        let page = steps_section(&visit, &operation).to_string();
+        let (shown, collapsed) = page.split_once("<details").unwrap();
+        assert!(shown.contains("catch up") && !shown.contains("follow changes"), "{shown}");
+        assert!(collapsed.contains("follow changes"), "{collapsed}");
+    }
 
     #[test]
     fn an_operation_shows_what_it_waits_for_or_why_it_failed() {

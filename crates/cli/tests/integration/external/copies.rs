@@ -55,7 +55,7 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
         let command = format!("tenant move hue --to {OWN_GROUP}{flags}");
         app.expect(&format!("{command} --dry-run"), 4, &found)?;
         let shown = app.expect(&command, 8, &found)?;
-        ensure!(!shown.contains("the dump has"), "{shown}");
+        ensure!(!shown.contains("▸ copy"), "{shown}");
     }
     let backups = app.admin.json("backup ls hue", 0)?;
     let backups = backups["backups"].as_array().context("no backups")?;

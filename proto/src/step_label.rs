@@ -12,6 +12,7 @@ pub fn step_label(name: &str) -> String {
         "prove_absence" => "confirm removal",
         "release" => "release names",
         "drop_side_database" => "drop extra copy",
+        "seal_database" => "refuse old logins",
         other => other,
     };
     label.replace('_', " ")

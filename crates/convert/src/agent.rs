@@ -1,14 +1,15 @@
 //! Converts the messages between the registry and agents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
 use reeve_domain::machine::operation::plan::Order;
 use reeve_domain::machine::operation::{DesiredChange, Direction, Outcome, Progress, Report};
-use reeve_domain::schema::Support;
 use reeve_domain::schema::migration::versions;
+use reeve_domain::schema::{Channel, Support};
+use reeve_domain::tenant::adoption;
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, OperationId, State, Tenant};
 
@@ -44,7 +45,14 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
 /// only the tenant's id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
-        Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
+        Some(tenant) => {
+            let adopted = state.adoption_on(&tenant.id, &from.group);
+            v1::TenantSpec {
+                adopted_database: adopted.map(|adopted| adopted.database.clone()).unwrap_or_default(),
+                may_drop_adopted: adopted.is_some_and(|adopted| adoption::may_drop(adopted, operation)),
+                ..wanted_spec(state, tenant, from.wanted.as_ref())
+            }
+        }
         None => v1::TenantSpec { tenant_id: operation.tenant.to_string(), ..Default::default() },
     };
     v1::StepOrder {
@@ -74,15 +82,9 @@ fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&DesiredChange>) -
 /// The properties of a tenant that an agent needs.
 pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     let pushed = state.schemas.get(&tenant.schema.channel);
-    let mut database_settings = super::tenant::database_settings(state, &tenant.id);
-    // An imported database keeps the search_path that its application was written for.
-    if let Some(path) = pushed.and_then(|channel| channel.settings.search_path_value()) {
-        database_settings.entry("search_path".to_owned()).or_insert(path);
-    }
-    let options = pushed.and_then(|channel| channel.options());
-    for (name, value) in options.into_iter().flat_map(|options| &options.database_settings) {
-        database_settings.entry(name.clone()).or_insert_with(|| value.clone());
-    }
+    let mut database_settings = pushed.map(|channel| channel_settings(channel)).unwrap_or_default();
+    // An imported or adopted database keeps the settings that its application was written for.
+    database_settings.extend(super::tenant::database_settings(state, &tenant.id));
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
         connection_limit: tenant.connections_max,
@@ -96,7 +98,22 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
         locale: state.locales.get(&tenant.id).cloned().unwrap_or_default(),
         database_settings,
         large_objects: pushed.is_some_and(|channel| channel.large_objects),
+        adopted_database: state
+            .adoption_of(tenant)
+            .map(|adopted| adopted.database.clone())
+            .unwrap_or_default(),
+        may_drop_adopted: false,
     }
+}
+
+/// The settings that a channel gives its tenants' databases.
+pub(super) fn channel_settings(channel: &Channel) -> HashMap<String, String> {
+    let mut settings = HashMap::new();
+    for (name, value) in channel.options().into_iter().flat_map(|options| &options.database_settings) {
+        settings.insert(name.clone(), value.clone());
+    }
+    settings.extend(channel.settings.search_path_value().map(|path| ("search_path".to_owned(), path)));
+    settings
 }
 
 pub(super) fn key_from_wire(

@@ -1,6 +1,7 @@
 //! Converts between wire and domain types. Incoming strings are parsed and validated here.
 
 mod access;
+pub mod adoption;
 pub mod advice;
 mod agent;
 mod alert;

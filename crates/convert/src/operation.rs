@@ -34,6 +34,9 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::PlanMove => v1::operation::Kind::PlanMove,
         Kind::Erase => v1::operation::Kind::Erase,
         Kind::Maintain => v1::operation::Kind::Maintain,
+        Kind::Adopt => v1::operation::Kind::Adopt,
+        Kind::Seal => v1::operation::Kind::Seal,
+        Kind::Release => v1::operation::Kind::Release,
     };
     let backup = from.backups().first().filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
     let data_time = match from.task.as_deref() {

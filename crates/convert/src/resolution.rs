@@ -33,7 +33,7 @@ pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::
         group: from.group.as_str().to_owned(),
         epoch: from.epoch.0,
         placement_number: from.number.0,
-        database: from.tenant.as_str().to_owned(),
+        database: from.database().to_owned(),
         role: from.role.clone(),
         credential_version: from.credential_version,
         write: from.endpoint(network).map(endpoint),

@@ -25,9 +25,9 @@ use crate::{BadField, handover, line, mask, migration, online, time, wal_archive
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
-const CHECKSUM_BYTES_MAX: usize = 128;
+pub(super) const CHECKSUM_BYTES_MAX: usize = 128;
 /// This limit is higher than the number of versions that a schema channel can have.
-const LATER_VERSIONS_MAX: usize = 20_000;
+pub(super) const LATER_VERSIONS_MAX: usize = 20_000;
 const DIFFERENCE_CHARS_MAX: usize = 400;
 
 /// The input of one of an operation's steps, if it takes any.
@@ -112,6 +112,11 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             Input::CheckDrift(migration::check_drift(state, state.tenants.get(&operation.tenant)?))
         }
         (Task::Maintain(task), _) => Input::Maintain(super::maintenance::step(task)),
+        (Task::Adopt(task), Goal::TakeOverDatabase) => Input::TakeOverDatabase(v1::TakeOverDatabase {
+            database: task.database.clone(),
+            schema_version: task.schema_version,
+        }),
+        (Task::Seal(task), Goal::SealDatabase) => Input::SealDatabase(v1::SealDatabase { force: task.force }),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
         (Task::TrialLoad(trial), Goal::LoadDatabase) => {
@@ -390,6 +395,9 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             })
         }
         v1::step_report::Result::StreamsMarked(marks) => handover::marks_from_wire(&marks),
+        v1::step_report::Result::DatabaseTakenOver(taken) => {
+            StepResult::DatabaseTakenOver(super::adoption::taken_over_from_wire(taken)?)
+        }
         v1::step_report::Result::StatementsCleared(_) => StepResult::StatementsCleared,
         v1::step_report::Result::InvalidIndexes(invalid) => {
             if invalid.oids.len() > INVALID_INDEXES_MAX {

@@ -39,7 +39,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         placement: Some(v1::Placement {
             group: from.placement.group.to_string(),
             region: group.map(|g| g.region.to_string()).unwrap_or_default(),
-            database: from.id.to_string(),
+            database: state.database_of(from).to_owned(),
             number: from.placement.number.0,
             epoch: group.map(|g| g.epoch.0).unwrap_or_default(),
         }),
@@ -71,6 +71,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             .collect(),
         not_ready: from.unready.as_deref().map(not_ready),
         group_silent: state.is_on_silent_group(from),
+        adoption: state.adoption_of(from).map(super::adoption::adoption),
         locale: state.locales.get(&from.id).cloned().unwrap_or_default(),
         database_settings: database_settings(state, &from.id),
     }
@@ -145,7 +146,7 @@ pub struct NewTenantSpec {
 }
 
 /// A new tenant's connection limit, if the request does not set a limit.
-const CONNECTIONS_DEFAULT: u32 = 50;
+pub(super) const CONNECTIONS_DEFAULT: u32 = 50;
 /// The maximum number of allowed regions for a tenant.
 const REGIONS_MAX: usize = 64;
 /// The maximum length of a display name.
@@ -216,10 +217,9 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
     })
 }
 
-/// Reads and validates a request to reclaim a tenant. The caller must put the home region at the start of `regions`.
-pub fn reclaimed_from_wire(wire: &v1::ReclaimTenantRequest) -> Result<NewTenantSpec, BadField> {
-    let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
-    let got = wire.allowed_regions.len();
+/// Reads the field `allowed_regions`, and drops duplicates.
+pub(super) fn allowed_regions_from_wire(wire: &[String]) -> Result<Vec<Name>, BadField> {
+    let got = wire.len();
     if got > REGIONS_MAX {
         return Err(BadField::new(
             "allowed_regions",
@@ -227,12 +227,19 @@ pub fn reclaimed_from_wire(wire: &v1::ReclaimTenantRequest) -> Result<NewTenantS
         ));
     }
     let mut regions = Vec::new();
-    for (i, region) in wire.allowed_regions.iter().enumerate() {
+    for (i, region) in wire.iter().enumerate() {
         let region = Name::parse(region).map_err(|e| BadField::new(format!("allowed_regions[{i}]"), e))?;
         if !regions.contains(&region) {
             regions.push(region);
         }
     }
+    Ok(regions)
+}
+
+/// Reads and validates a request to reclaim a tenant. The caller must put the home region at the start of `regions`.
+pub fn reclaimed_from_wire(wire: &v1::ReclaimTenantRequest) -> Result<NewTenantSpec, BadField> {
+    let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
+    let regions = allowed_regions_from_wire(&wire.allowed_regions)?;
     Ok(NewTenantSpec {
         display_name: slug.to_string(),
         slug,

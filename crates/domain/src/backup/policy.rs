@@ -194,7 +194,9 @@ pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change,
         }
     });
     let destructive = state.open_operations().filter(|o| {
-        order.hold && o.tenant == *id && matches!(o.kind, Kind::Expire | Kind::Erase | Kind::Offboard)
+        order.hold
+            && o.tenant == *id
+            && matches!(o.kind, Kind::Expire | Kind::Erase | Kind::Offboard | Kind::Release)
     });
     let mut change = Change::tenant(id);
     for operation in destructive.map(|o| o.id.clone()).collect::<Vec<OperationId>>() {

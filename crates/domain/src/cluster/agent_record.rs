@@ -16,6 +16,7 @@ use crate::group::replication::Replication;
 use crate::group::{Group, Region};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::state::State;
+use crate::tenant::adoption::Adoption;
 use crate::tenant::credential::Credential;
 use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
@@ -85,7 +86,7 @@ pub struct HostedGroup {
     pub external: Option<ExternalGroup>,
 }
 
-/// The data that a restored registry needs to resolve a tenant again. The database's name is derived from `id`.
+/// The data that a restored registry needs to resolve a tenant again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostedTenant {
@@ -104,6 +105,9 @@ pub struct HostedTenant {
     pub credential: Credential,
     pub legal_hold: bool,
     pub created: Stamp,
+    /// Omitted for a database that is named after `id`. Earlier releases can then read the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Adoption>,
 }
 
 /// The tenant or group that a record is about.
@@ -158,9 +162,11 @@ impl StatementBody {
 
 impl HostedTenant {
     /// The part of a tenant that goes into its agent's record.
-    pub fn of(tenant: &Tenant) -> HostedTenant {
+    pub fn of(state: &State, tenant: &Tenant) -> HostedTenant {
+        let adoption = state.adoption_of(tenant).cloned();
         let tenant = tenant.clone();
         HostedTenant {
+            adoption,
             id: tenant.id,
             slug: tenant.slug,
             status: tenant.status,
@@ -180,8 +186,8 @@ impl HostedTenant {
     }
 }
 
-/// Whether both tenants would produce the same record. The function destructures `Tenant` in full, so adding a field
-/// to `Tenant` causes a compile error here.
+/// Whether both tenants would produce the same record, given the same adoption. The function destructures `Tenant` in
+/// full, so adding a field to `Tenant` causes a compile error here.
 pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,
@@ -222,7 +228,7 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
         Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
-            Some((tenant.modified, StatementBody::Hosts(Box::new(HostedTenant::of(tenant)))))
+            Some((tenant.modified, StatementBody::Hosts(Box::new(HostedTenant::of(state, tenant)))))
         }
         Some(_) => None,
         None if state.tombstones.contains_key(id) => Some((state.revision, StatementBody::Gone(id.clone()))),

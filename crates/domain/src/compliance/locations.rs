@@ -28,7 +28,7 @@ pub struct Location {
 }
 
 pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
-    let database = format!("database {}", tenant.id);
+    let database = format!("database {}", state.database_of(tenant));
     let mut all = on_group(state, &tenant.placement.group, None, &database);
     all.extend(besides_database(state, &tenant.id, now));
     for one in &family.relatives {

@@ -61,7 +61,10 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
         Check::of("password_age", [password]),
         Check::of("residency", residency(state, tenant, &locations, seen)),
         Check::of("database_audit", database_audit(state, tenant, seen)),
-        Check::of("access", [access_record(seen.access, &accesses)]),
+        Check::of(
+            "access",
+            [access_record(seen.access, &accesses)].into_iter().chain(old_logins(state, tenant)),
+        ),
     ];
     TenantReport { checks, locations, accesses, authorized: data_access::authorized(state, &tenant.id, now) }
 }
@@ -322,6 +325,12 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
         all.push((Outcome::Failed, evidence));
     }
     all
+}
+
+/// The audit log has no record of what an adopted database's old logins do.
+fn old_logins(state: &State, tenant: &Tenant) -> Option<Observation> {
+    let evidence = "the tenant is not sealed, and the audit log does not record the access of its old logins";
+    state.is_unsealed(tenant).then(|| (Outcome::NotChecked, evidence.to_owned()))
 }
 
 /// Passes if the audit log covers the whole period. Reeve only reports which principals had access; the auditor

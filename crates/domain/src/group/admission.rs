@@ -13,6 +13,7 @@ use crate::digest;
 use crate::ids::{OperationId, TenantId};
 use crate::machine::operation::{DesiredChange, Goal, Kind, Operation, StepState, Task};
 use crate::machine::state::State;
+use crate::tenant::adoption::Adoption;
 use crate::tenant::{AccessMode, Status, Tenant};
 use crate::values::{Cidr, Name};
 
@@ -38,7 +39,7 @@ pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = Tenan
         state.begun_operations().filter(move |o| move_target(o) == Some(&group) && has_rules_on_target(o));
     placed.chain(arriving.map(|operation| &operation.tenant)).filter_map(|id| {
         let tenant = state.tenants.get(id)?;
-        of_tenant(tenant, &state.operations)
+        of_tenant(tenant, &state.operations, &state.adoptions)
     })
 }
 
@@ -58,14 +59,28 @@ fn has_rules_on_target(operation: &Operation) -> bool {
 }
 
 type Operations = OrdMap<OperationId, Arc<Operation>>;
+type Adoptions = OrdMap<TenantId, Adoption>;
 
-fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<TenantAdmission<'a>> {
+/// Whether the tenant's logins are refused. On an adopted database, that includes the old logins.
+fn is_blocked(tenant: &Tenant, adoptions: &Adoptions) -> bool {
+    let is_closed = tenant.status == Status::Suspended || tenant.access_mode == AccessMode::Fenced;
+    match adoptions.get(&tenant.id).filter(|adoption| adoption.group == tenant.placement.group) {
+        Some(adoption) if !adoption.is_in_effect() => false,
+        // The old application does not use the registry, so a conflict in a restored registry must not stop it.
+        Some(adoption) if adoption.sealed.is_none() => is_closed,
+        _ => is_closed || tenant.dispute.is_some(),
+    }
+}
+
+fn of_tenant<'a>(
+    tenant: &'a Tenant,
+    operations: &'a Operations,
+    adoptions: &Adoptions,
+) -> Option<TenantAdmission<'a>> {
     let mut admission = TenantAdmission {
         tenant: &tenant.id,
         allowlist: &tenant.allowlist,
-        blocked: tenant.status == Status::Suspended
-            || tenant.access_mode == AccessMode::Fenced
-            || tenant.dispute.is_some(),
+        blocked: is_blocked(tenant, adoptions),
         changing: false,
     };
     let Some(operation) = tenant.operation.as_ref().and_then(|id| operations.get(id)) else {
@@ -109,6 +124,7 @@ fn with_fence(hash: u64, group: &Group) -> u64 {
 pub struct VersionCache {
     tenants: OrdMap<TenantId, Arc<Tenant>>,
     operations: Operations,
+    adoptions: Adoptions,
     hashes: BTreeMap<Name, u64>,
 }
 
@@ -120,6 +136,7 @@ impl VersionCache {
         }
         self.tenants = state.tenants.clone();
         self.operations = state.operations.clone();
+        self.adoptions = state.adoptions.clone();
         let known = self.hashes.entry(group.name.clone());
         with_fence(*known.or_insert_with(|| hash(state, &group.name)), group)
     }
@@ -133,10 +150,13 @@ impl VersionCache {
         }
         let operations = self.operations.diff(&state.operations);
         for id in tenants.chain(operations.map(|item| &changed(item).tenant)) {
-            let sides = [(&self.tenants, &self.operations), (&state.tenants, &state.operations)];
-            let [before, after] = sides.map(|(tenants, operations)| {
+            let sides = [
+                (&self.tenants, &self.operations, &self.adoptions),
+                (&state.tenants, &state.operations, &state.adoptions),
+            ];
+            let [before, after] = sides.map(|(tenants, operations, adoptions)| {
                 let tenant = tenants.get(id)?;
-                Some((&tenant.placement.group, of_tenant(tenant, operations)?))
+                Some((&tenant.placement.group, of_tenant(tenant, operations, adoptions)?))
             });
             if before != after {
                 if let Some(target) = state.holder(id).and_then(move_target) {

@@ -25,8 +25,8 @@ pub mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(crate) use placement::place_preferring;
 pub use placement::{PlacementObstacle, check_fits, obstacles, place};
+pub(crate) use placement::{check_can_adopt, place_preferring};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::version;

@@ -175,6 +175,38 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     }
 }
 
+/// Checks that an external group can take a tenant whose database is already on its server.
+pub(crate) fn check_can_adopt(state: &State, group: &Group, order: &Create) -> Result<(), Refusal> {
+    let (name, channel) = (&group.name, &order.channel);
+    let why = match obstacle(state, group, order.class) {
+        // An adoption adds no database to the server, so a shortage of disk space or connections does not matter.
+        None | Some(PlacementObstacle::Short(_)) => None,
+        Some(PlacementObstacle::Cordoned) => {
+            Some(format!("group {name} is cordoned; run `reeve group uncordon {name}` first"))
+        }
+        Some(obstacle) => Some(format!("group {name} {obstacle}")),
+    };
+    let is_at_home = order.regions.first() == Some(&group.region);
+    let needs_encryption = order.encrypted || encryption::is_required_at_home(state, &order.regions);
+    let why = why
+        .or_else(|| (!is_at_home).then(|| format!("group {name} is not in the tenant's home region")))
+        .or_else(|| encryption::obstacle(state, group, needs_encryption));
+    if let Some(why) = why {
+        return Err(Refusal::field("group", why));
+    }
+    if !schema::channel_names(state).contains(channel) {
+        return Err(Refusal::field("channel", schema::unknown_channel(state, channel)));
+    }
+    let is_pushed = state.schemas.contains_key(channel);
+    let gap = group.primary_member().and_then(|member| schema_gap(&member.facts, is_pushed, channel, 0));
+    if let Some(gap) = gap {
+        return Err(gap.refusal(state, &group.primary, channel, 0));
+    }
+    let streams = crate::stream::cdc::is_channel_streamed(state, channel).then_some(Feature::ChangeStreams);
+    let mut needs = channel_needs(state, channel).chain(streams);
+    needs.try_for_each(|feature| features::require(state, name, feature, "channel"))
+}
+
 fn channel_needs(state: &State, channel: &Name) -> impl Iterator<Item = Feature> + use<> {
     let needs = state.schemas.get(channel).map(|pushed| features::needed_by(pushed));
     needs.into_iter().flatten()

@@ -16,7 +16,7 @@ use crate::machine::command::{Answer, Command};
 use crate::machine::entry::{Actor, Entry};
 use crate::machine::event::Event;
 use crate::machine::object_hash::object;
-use crate::machine::operation::{self, Kind, Operation};
+use crate::machine::operation::{self, Operation};
 use crate::machine::refusal::Refusal;
 use crate::machine::request::SavedResult;
 use crate::machine::state::{Change, ENDED_MAX, State};
@@ -328,7 +328,7 @@ fn events(
         events.push(Event::Operation(operation.id.clone()));
         // A change to tenant A can start the queued deletion of tenant B, and B then stops resolving. The loop above
         // covers only the tenants that the change affects directly, so add the event for B here.
-        let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
+        let leaves = operation.kind.removes_its_tenant() && change.tenant.as_ref() != Some(&operation.tenant);
         let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));
     }

@@ -3,6 +3,7 @@
 //! Other modules read a [`Tenant`] and its [`Status`]. The submodules cover the other parts of a tenant, such as its
 //! passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
 
+pub mod adoption;
 pub mod allowlist;
 pub mod counts;
 pub mod credential;
@@ -486,7 +487,9 @@ fn checked_claims(state: &State, tenant: &Tenant, wanted: Vec<Claim>) -> Result<
 
 /// Suspends an active tenant, so that clients can no longer resolve it.
 pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
-    let is_begun = operation::is_begun(state, id) && !other_operations::allows_suspension(state, id);
+    // A queued release would lift the suspension when it begins.
+    let is_begun = (operation::is_begun(state, id) && !other_operations::allows_suspension(state, id))
+        || state.holder(id).is_some_and(|holder| holder.kind == Kind::Release);
     state.edit_tenant(id, at, |tenant| {
         tenant.check_etag(etag)?;
         tenant.check_free(is_begun)?;
@@ -501,6 +504,7 @@ pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Resul
 /// Resumes a suspended tenant. If a registry restore found a conflict for the tenant, this also clears the conflict,
 /// and gives back the claims that the tenant lost in the restore.
 pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
+    adoption::check_in_effect(state, state.tenant(id)?)?;
     let lost = state.tenant(id)?.dispute.as_ref().map_or_else(Vec::new, |dispute| dispute.claims.clone());
     if let Some(taken) = lost.iter().find(|claim| state.claims.contains_key(*claim)) {
         return Err(Refusal::ClaimTaken(taken.clone()));
@@ -561,7 +565,9 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     tenant.check_etag(&order.etag)?;
     let is_free = operation::is_free(state, tenant, order.turn)?;
     tenant.check_confirmed(&order.confirm)?;
-    if !order.skip_backup && backup::store::for_tenant(state, tenant).is_some() {
+    let has_store = backup::store::for_tenant(state, tenant).is_some();
+    adoption::check_deletion(state, tenant, !has_store && !order.skip_backup)?;
+    if !order.skip_backup && has_store {
         crate::group::integrity::guard::check_source(state, tenant)?;
         return backup::deleted::delete_with_backup(state, at, actor, order);
     }

@@ -36,6 +36,9 @@ pub struct Resolution {
     /// Why the agent's login probe fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
+    /// The name of the tenant's database, if it was adopted. Not serialized otherwise. See [`Resolution::database`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_database: Option<String>,
     /// This field is not serialized, so that earlier releases can still read archived events. Watches still deliver
     /// the field, because they are served from memory.
     #[serde(skip)]
@@ -109,6 +112,11 @@ pub struct Replicas {
 }
 
 impl Resolution {
+    /// The name of the database to connect to.
+    pub fn database(&self) -> &str {
+        self.adopted_database.as_deref().unwrap_or(self.tenant.as_str())
+    }
+
     /// Whether a service may connect now.
     pub fn serves(&self) -> bool {
         self.status == Status::Active && !self.write.is_empty()
@@ -164,6 +172,7 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
         claims: tenant.claims.clone(),
         modified: group.map_or(tenant.modified, |g| g.modified.max(tenant.modified)),
         unready: tenant.unready.clone(),
+        adopted_database: state.adoption_of(tenant).map(|adoption| adoption.database.clone()),
         settings: tenant.settings.clone(),
         replicas,
         attributes: Attributes {
@@ -274,7 +283,7 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
             "write {}:{}/{} as {} over network {}, verify-full, credential v{}",
             endpoint.host,
             endpoint.port,
-            tenant.id,
+            state.database_of(tenant),
             tenant.role(),
             endpoint.network,
             tenant.credential.version

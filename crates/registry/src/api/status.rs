@@ -74,8 +74,9 @@ pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
 /// The request field that caused a refusal.
 fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
     Some(match (rpc, refusal) {
-        (Rpc::TenantCreateTenant, Refusal::ClaimTaken(Claim::Slug(_))) => "slug",
-        (Rpc::TenantCreateTenant, Refusal::ClaimTaken(_)) => "claims",
+        (Rpc::TenantCreateTenant | Rpc::TenantAdoptTenant, Refusal::ClaimTaken(Claim::Slug(_))) => "slug",
+        (Rpc::TenantCreateTenant | Rpc::TenantAdoptTenant, Refusal::ClaimTaken(_)) => "claims",
+        (Rpc::TenantAdoptTenant, Refusal::RegionUnknown(_)) => "allowed_regions",
         (Rpc::TenantCreateTenant, Refusal::RegionUnknown(_)) => "region_policy",
         (Rpc::TenantCreateTenant, Refusal::NoCapacity { .. }) => "region_policy.home",
         (

@@ -131,6 +131,14 @@ fn row(rpc: Rpc) -> Row {
         Rpc::TenantResumeTenant => change(ChangeTenant, "tenant.resume", "resume {}"),
         Rpc::TenantSetAllowlist => change(ChangeTenant, "tenant.set_allowlist", "change the allowlist of {}"),
         Rpc::TenantDeleteTenant => Row::new(DeleteTenant, "tenant.delete", &[CHANGE, DESTROY], "delete {}"),
+        // An adoption takes control of any database on the server, and a release hands a tenant's rows to logins that
+        // Reeve does not control. The reads that prepare an adoption describe databases that are not tenants.
+        Rpc::TenantAdoptTenant | Rpc::TenantListServerDatabases | Rpc::TenantGetAdoptionPlans =>
+            Row::new(ExportTenant, "tenant.adopt", &[CHANGE, DATA], "adopt an existing database as {}"),
+        Rpc::TenantReleaseTenant =>
+            Row::new(ExportTenant, "tenant.release", &[CHANGE, DESTROY, DATA], "give the database of {} back to its former owners"),
+        Rpc::TenantSealTenant => change(ChangeTenant, "tenant.seal", "refuse the old logins of {}"),
+        Rpc::TenantListOldLogins => plain(ReadTenant),
 
         Rpc::DatabaseListFindings | Rpc::DatabaseListCredentials | Rpc::DatabaseGetHealth =>
             plain(ReadTenant),

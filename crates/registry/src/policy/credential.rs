@@ -86,6 +86,7 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
             rpc,
             Rpc::TenantGetTenant
                 | Rpc::TenantListTenants
+                | Rpc::TenantListOldLogins
                 | Rpc::BackupListBackups
                 | Rpc::DatabaseGetHealth
                 | Rpc::MaintenanceGetMaintenance

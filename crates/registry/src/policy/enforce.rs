@@ -12,6 +12,7 @@ use reeve_domain::ids::ApprovalId;
 use reeve_domain::schema::migration;
 use reeve_domain::stream::cdc;
 use reeve_domain::tenant::maintenance;
+use reeve_domain::values::Name;
 use reeve_domain::{Command, Entry, Refusal, Stamp, State, TenantId};
 use reeve_policy::{ResourceKey, Scope, Verdict};
 use reeve_proto::Rpc;
@@ -196,6 +197,21 @@ impl Permit {
         let name = policy_action(rpc);
         let refusing = scope.and_then(|scope| visibility::refusing(&scope, name, &Resource::default()));
         refusing.map_or(Ok(()), |policy| Err(Denied::by_policy(&policy, name)))
+    }
+
+    /// Evaluates the policies for a read that prepares a change in a region, and that has the change's action. The read
+    /// needs no approval, because the caller needs its result to request the change.
+    pub fn check_preparation(&self, state: &State, rpc: Rpc, region: &Name) -> Result<(), Denied> {
+        let scope = self
+            .caller
+            .as_ref()
+            .and_then(|caller| rules::scope(state, state.principals.get(&**caller.id())?, caller));
+        let (name, resource) =
+            (policy_action(rpc), Resource { region: region.to_string(), ..Resource::default() });
+        match scope.map(|scope| scope.decide(name, &resource)) {
+            Some(Verdict::Forbidden(policy)) => Err(Denied::by_policy(&policy, name)),
+            _ => Ok(()),
+        }
     }
 
     /// Attaches an approval, which the proposal will consume. `fields` is the hash of the request's fields.
@@ -399,7 +415,7 @@ impl Tally<'_> {
             return Ok(());
         }
         // Skip the actions that create a tenant. A rule on those actions does not protect a tenant that already exists.
-        let protects = |name: &str| name != "tenant.create" && name != "tenant.import";
+        let protects = |name: &str| !["tenant.create", "tenant.import", "tenant.adopt"].contains(&name);
         for action in
             rules::actions().iter().filter(|action| protects(action.name) && matters(&action.groups))
         {

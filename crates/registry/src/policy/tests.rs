@@ -42,13 +42,15 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // Each of these RPCs shares the action of an equivalent RPC: creating a join token, revoking a principal or
-    // reading rows.
+    // Each of these RPCs shares the action of an equivalent RPC: creating a join token, revoking a principal,
+    // reading rows or adopting a database.
     let shared = [
         Rpc::IdentityRevokeApiToken,
         Rpc::IdentityCreateEnrollmentToken,
         Rpc::IdentityRevokeEnrollmentToken,
         Rpc::UsageReadErrors,
+        Rpc::TenantListServerDatabases,
+        Rpc::TenantGetAdoptionPlans,
     ];
     for rpc in Rpc::ALL.iter().filter(|rpc| is_change(action(**rpc)) && !shared.contains(rpc)) {
         assert!(seen.insert(policy_action(*rpc)), "{rpc:?} shares its action");

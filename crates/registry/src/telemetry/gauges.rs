@@ -338,6 +338,9 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::Maintain => "maintain",
         operation::Kind::Move => "move",
         operation::Kind::PlanMove => "plan_move",
+        operation::Kind::Adopt => "adopt",
+        operation::Kind::Seal => "seal",
+        operation::Kind::Release => "release",
     }
 }
 

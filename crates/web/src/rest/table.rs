@@ -22,6 +22,12 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (TenantSuspendTenant, "POST /v1/tenants/{tenant}/suspend"),
     (TenantResumeTenant, "POST /v1/tenants/{tenant}/resume"),
     (TenantSetAllowlist, "PUT /v1/tenants/{tenant}/allowlist required=allowlist_cidrs"),
+    (TenantListServerDatabases, "GET /v1/groups/{group}/databases"),
+    (TenantGetAdoptionPlans, "GET /v1/groups/{group}/adoption-plans"),
+    (TenantAdoptTenant, "POST /v1/groups/{group}/adopt"),
+    (TenantListOldLogins, "GET /v1/old-logins"),
+    (TenantSealTenant, "POST /v1/tenants/{tenant}/seal"),
+    (TenantReleaseTenant, "POST /v1/tenants/{tenant}/release"),
 
     (DatabaseGetHealth, "GET /v1/tenants/{tenant}/health"),
     (DatabaseScanIsolation, "POST /v1/tenants/{tenant}/isolation-checks"),

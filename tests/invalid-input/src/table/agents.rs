@@ -133,6 +133,7 @@ fn report() -> RpcSpec {
             ("report.changes_published.*", ANY),
             ("report.invalid_indexes.*", ANY),
             ("report.statements_cleared.*", ANY),
+            ("report.database_taken_over.*", ANY),
         ],
     }
 }

@@ -6,6 +6,7 @@
 //! fail one of the registry's last checks, for example with a stale etag or an unknown region. The registry must
 //! validate the fields before that check, so an invalid value gets a different error than the unchanged sample.
 
+mod adoption;
 pub mod agents;
 mod backups;
 mod cdc;
@@ -96,6 +97,7 @@ pub fn rpc_specs(values: &FleetValues) -> Vec<RpcSpec> {
     all.extend(identity::specs(values));
     all.extend(logins::specs());
     all.extend(masks::specs());
+    all.extend(adoption::specs());
     all
 }
 

@@ -116,6 +116,9 @@ fn describe(rpc: &Signature) -> Method {
         }
         // The registry waits for the agents of one or more groups.
         false if name == "GetAdvice" => Some(TRANSFER_TIMEOUT),
+        false if begins(&["ListServerDatabases", "GetAdoptionPlans", "ListOldLogins"]) => {
+            Some(TRANSFER_TIMEOUT)
+        }
         false if begins(&["GetErrorCounts", "GetRolloutErrors"]) => Some(TRANSFER_TIMEOUT),
         // The registry considers all tenants to compute the plan.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),

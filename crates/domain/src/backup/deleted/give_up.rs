@@ -39,6 +39,7 @@ pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) 
     }
     operation::abandon(state, at, "its tenant was given up", |o| o.tenant == tenant.id);
     deleted::remember_status(state, &tenant.id);
+    crate::tenant::adoption::record_left(state, &tenant.id, false);
     let proof =
         format!("given up with group {group}; whether its hosts still hold the database was not checked");
     operation::release_at_once(state, at, actor, order.operation, &tenant, proof)

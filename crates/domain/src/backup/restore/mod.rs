@@ -40,7 +40,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::{Online, Options, SwitchMode};
 use crate::relocation::unknown_databases;
 use crate::relocation::whole_server::{ADOPTION, ServerRestore};
-use crate::tenant::{self, Create, Tenant};
+use crate::tenant::{self, Create, Tenant, adoption};
 use crate::values::{Name, Slug};
 
 /// A restore keeps the database that it replaces. This is the maximum number of such databases per tenant. Each is a
@@ -607,6 +607,7 @@ impl Restore {
         match &self.purpose {
             Purpose::Undelete(former) => deleted::inherit(state, at, former, tenant),
             Purpose::Recover { from, status } => {
+                adoption::record_left(state, tenant, false);
                 window::depart(state, at, tenant, from);
                 super::edit(state, tenant, |catalog| {
                     catalog.kept.retain(|kept| kept.group != *from);

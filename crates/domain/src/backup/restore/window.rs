@@ -292,6 +292,8 @@ pub(crate) fn has_left_since(state: &State, tenant: &TenantId, group: &Name, tim
 
 /// Records that a tenant has left this group.
 pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
+    // The tenant's database on its new group is named after the tenant, and has no old logins.
+    state.adoptions.remove(tenant);
     crate::backup::edit(state, tenant, |catalog| {
         let group = group.clone();
         catalog.departures.push(Departure { group, at });

@@ -23,8 +23,8 @@ const FIRST_BACKUP_MS: u64 = 2 * 60_000;
 const SETTLED_MS: u64 = 5 * 60_000;
 /// The maximum number of first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// Replaces `FIRST_PER_REGION` for tenants that were created before their store was added. The limit is lower because
-/// such tenants may be large, and their backups must leave capacity for new tenants.
+/// Replaces `FIRST_PER_REGION` for tenants that were adopted, or were created before their store was added. The limit
+/// is lower because such tenants may be large, and their backups must leave capacity for new tenants.
 const OLDER_PER_REGION: usize = 4;
 
 /// A channel and one of its versions.
@@ -60,7 +60,8 @@ fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     due.sort_by_key(|tenant| Reverse(tenant.created));
     for tenant in due {
         let (count, group) = (running.entry(region(tenant)).or_default(), &tenant.placement.group);
-        let is_older = store::for_tenant(state, tenant).is_some_and(|store| tenant.created < store.added);
+        let is_older = store::for_tenant(state, tenant).is_some_and(|store| tenant.created < store.added)
+            || state.adoption_of(tenant).is_some();
         let has_capacity = match is_older {
             true => *count < OLDER_PER_REGION && *round.count(group, Kind::Backup) == 0,
             false => *count < FIRST_PER_REGION,

@@ -51,6 +51,9 @@ pub enum ConflictCause {
     Primary { agent: Name, revision: Revision, known: Name },
     /// The group's agent has been revoked.
     Revoked { agent: Name },
+    /// A later record shows that an adopted tenant is gone, or that its adoption or removal was under way. The
+    /// database may belong to its former owners.
+    Removed { agent: Name, revision: Revision },
 }
 
 impl fmt::Display for ConflictCause {
@@ -100,6 +103,10 @@ impl fmt::Display for ConflictCause {
             ConflictCause::Primary { agent, revision, known } => write!(
                 f,
                 "agent {agent} is the primary in its record of revision {revision}, but {known} is in the snapshot; find out which one is, then unfence the group"
+            ),
+            ConflictCause::Removed { agent, revision } => write!(
+                f,
+                "its adopted database may have been given back or dropped, according to agent {agent} at revision {revision}; release it, and adopt the database again if you need it"
             ),
             ConflictCause::Revoked { agent } => {
                 write!(f, "agent {agent} was revoked; enroll it again or delete its tenants")

@@ -6,7 +6,7 @@ use crate::access::principal::{self, agent_principal};
 use crate::access::role::{Role, Scope};
 use crate::audit::{self, Record, RecordFields};
 use crate::cluster::agent_record::{HostedGroup, HostedTenant, Subject};
-use crate::cluster::registry_restore::conflict::RestoreConflict;
+use crate::cluster::registry_restore::conflict::{ConflictCause, RestoreConflict};
 use crate::cluster::registry_restore::reconcile::{NewerData, PlannedMerge, RestoreDecision, RestoreOutcome};
 use crate::digest::{self, CachedDigest, Hash};
 use crate::group::Region;
@@ -17,7 +17,7 @@ use crate::machine::event::Event;
 use crate::machine::operation::{self, Operation, Status as End};
 use crate::machine::state::State;
 use crate::secret::Sealed;
-use crate::tenant::{Placement, Status, Tenant, location_history, resolve};
+use crate::tenant::{Placement, Status, Tenant, adoption, location_history, resolve};
 
 /// Random values generated in advance: an audit key for each tenant that appears only in agents' records, and a seed
 /// for salts.
@@ -179,6 +179,10 @@ fn take_over(
         }
     }
     state.tombstones.remove(&id);
+    match hosted.adoption {
+        Some(adoption) => state.adoptions.insert(id.clone(), adoption),
+        None => state.adoptions.remove(&id),
+    };
     state.add_tenant(Tenant {
         display_name: known
             .as_ref()
@@ -241,12 +245,22 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
 
 /// Fences a tenant, so that clients cannot resolve it until an operator settles the conflict.
 fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &RestoreDecision) {
+    if verdict.clashes.iter().any(|clash| matches!(clash, ConflictCause::Removed { .. })) {
+        adoption::release::mark(state, id);
+    }
+    let status = match state.tenant(id).ok().and_then(|tenant| state.adoption_of(tenant)) {
+        // No backup, restore or migration may touch a database that may have been given back.
+        Some(adoption) if !adoption.is_in_effect() => Some(Status::Failed),
+        // A suspension would also refuse the old logins.
+        Some(adoption) if adoption.sealed.is_none() => None,
+        _ => Some(Status::Suspended),
+    };
     // Ignore the error: if the tenant does not exist, there is nothing to fence.
     let _ = state.edit_tenant(id, at, |tenant| {
         let claims = tenant.dispute.take().map(|dispute| dispute.claims).unwrap_or_default();
         tenant.dispute = Some(Box::new(RestoreConflict { clashes: verdict.clashes.clone(), claims }));
-        if tenant.operation.is_none() {
-            tenant.status = Status::Suspended;
+        if let Some(status) = status.filter(|_| tenant.operation.is_none()) {
+            tenant.status = status;
         }
         Ok(())
     });

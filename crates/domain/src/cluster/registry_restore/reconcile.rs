@@ -194,10 +194,10 @@ fn tenant(
     }
     let (end, goes_on) = known.map_or((None, false), |known| end_of(state, known, hosted.status));
     if !goes_on && !matches!(hosted.status, Status::Active | Status::Suspended) {
-        clashes.push(ConflictCause::Unfinished {
-            status: hosted.status,
-            agent: newest.agent.clone(),
-            revision: newest.revision,
+        let (agent, revision) = (newest.agent.clone(), newest.revision);
+        clashes.push(match hosted.adoption {
+            Some(_) => ConflictCause::Removed { agent, revision },
+            None => ConflictCause::Unfinished { status: hosted.status, agent, revision },
         });
     }
     let take = NewerData::Tenant(hosted.clone());
@@ -268,10 +268,13 @@ fn gone(
     statements: &[&Statement],
 ) -> Option<PlannedMerge> {
     let operation = known.operation.as_ref().and_then(|id| state.operations.get(id));
-    if operation.is_some_and(|operation| operation.kind == Kind::Offboard) {
-        return None;
-    }
-    let clash = ConflictCause::Gone { agent: newest.agent.clone(), revision: newest.revision };
+    let (agent, revision) = (newest.agent.clone(), newest.revision);
+    let clash = match state.adoption_of(known) {
+        // The deletion of an adopted tenant must not continue. It may have been cancelled, and the database released.
+        Some(_) => ConflictCause::Removed { agent, revision },
+        None if operation.is_some_and(|operation| operation.kind == Kind::Offboard) => return None,
+        None => ConflictCause::Gone { agent, revision },
+    };
     let mut draft = untouched(known, statements, clash);
     draft.end = operation.map(|_| End::Stuck);
     Some(draft)

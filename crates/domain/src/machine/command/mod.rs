@@ -129,6 +129,7 @@ pub enum Command {
     Login(crate::access::database_login::Order),
     Maintenance(crate::tenant::maintenance::Order),
     Reverted(crate::group::reverted::Order),
+    Adoption(crate::tenant::adoption::Order),
     /// A stand-in for a later release's command. It exists only for upgrade tests.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -234,6 +235,7 @@ impl Command {
             Command::Keys(order) => order.apply(state, at).map(plain),
             Command::Login(order) => order.apply(state, at, actor),
             Command::Maintenance(order) => order.apply(state, at, actor),
+            Command::Adoption(order) => order.apply(state, at, actor),
             Command::Reverted(order) => order.apply(state, at).map(plain),
             Command::Policy(order) => order.apply(state, at, actor).map(plain),
             Command::ReportStep(report) => operation::report(state, at, report).map(plain),
@@ -301,6 +303,7 @@ impl Command {
     pub fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::*;
         match self {
+            Command::Adoption(order) => order.describe(),
             Command::AuditStore(order) => order.describe(),
             Command::Backup(command) => command.describe(),
             Command::Ca(order) => order.describe(),
@@ -477,6 +480,7 @@ impl Command {
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::ArchiveListed(_) | StepResult::StatementsCleared)))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::SourceClosed(_))))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::StreamsMarked(_))))
+                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::DatabaseTakenOver(_))))
                     .since_if(RELEASE_0_2, match &report.result {
                         Some(StepResult::ServerReplaced(_)) => true,
                         Some(StepResult::DatabaseLoaded(loaded)) =>

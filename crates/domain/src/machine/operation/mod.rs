@@ -132,6 +132,12 @@ pub enum Kind {
     PlanMove,
     /// Vacuums, analyzes or reindexes a tenant's database.
     Maintain,
+    /// Makes an existing database a tenant.
+    Adopt,
+    /// Makes an adopted database refuse its old logins.
+    Seal,
+    /// Gives an adopted database back, and removes its tenant.
+    Release,
 }
 
 /// The lock that an operation takes to keep out other operations on the same tenant.
@@ -165,6 +171,7 @@ impl Kind {
             Kind::TrialLoad => Lock::Exclusive,
             Kind::CheckDrift | Kind::Erase | Kind::PlanMove | Kind::Maintain => Lock::Shared,
             Kind::Migrate | Kind::Move => Lock::Exclusive,
+            Kind::Adopt | Kind::Seal | Kind::Release => Lock::Exclusive,
             Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
         }
     }
@@ -178,12 +185,17 @@ impl Kind {
     /// Whether the tenant is out of service while an operation of this kind runs. If such an operation gets stuck, the
     /// tenant is marked as failed.
     fn holds_its_tenant(self) -> bool {
-        matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
+        self.makes_its_tenant() || self.removes_its_tenant() || self == Kind::Recover
     }
 
     /// Whether an operation of this kind creates its tenant. Undoing such an operation removes the tenant.
     fn makes_its_tenant(self) -> bool {
-        self == Kind::Onboard
+        matches!(self, Kind::Onboard | Kind::Adopt)
+    }
+
+    /// Whether an operation of this kind removes its tenant. The tenant stops resolving when the operation starts.
+    pub(crate) fn removes_its_tenant(self) -> bool {
+        matches!(self, Kind::Offboard | Kind::Release)
     }
 }
 

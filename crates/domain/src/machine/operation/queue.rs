@@ -488,12 +488,15 @@ fn begin_ready(state: &mut State, at: Stamp) {
     }
 }
 
-/// Starts an operation. A tenant that is being offboarded stops resolving at this point.
+/// Starts an operation. A tenant that is being offboarded or released stops resolving at this point.
 fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
     other_operations::keep_on_source(state, &mut operation);
     executor::assign(state, &mut operation);
     task::begin(state, &mut operation);
-    if operation.kind == Kind::Offboard {
+    if operation.kind == Kind::Release {
+        tenant::adoption::release::mark(state, &operation.tenant);
+    }
+    if operation.kind.removes_its_tenant() {
         deleted::remember_status(state, &operation.tenant);
         // This cannot fail. The operation holds the tenant, so the tenant exists.
         let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);

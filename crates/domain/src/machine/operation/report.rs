@@ -356,7 +356,7 @@ pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refus
         operation.detail = String::new();
         let index = operation.cursor;
         operation.steps[index].reopen(at);
-        if operation.kind == Kind::Offboard {
+        if operation.kind.removes_its_tenant() {
             state.set_status(&operation.tenant, at, tenant::Status::Deleting)?;
         }
     }

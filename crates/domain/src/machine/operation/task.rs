@@ -16,7 +16,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation;
 use crate::schema::migration;
 use crate::stream::cdc::handover;
-use crate::tenant::erasure;
+use crate::tenant::{adoption, erasure};
 use crate::values::Slug;
 
 /// The inputs of an operation, and the results of its steps so far.
@@ -41,6 +41,9 @@ pub enum Task {
     Maintain(crate::tenant::maintenance::task::Maintain),
     TimeDrill(backup::wal_archive::drill::TimeDrill),
     ListArchive(relocation::list_archive::ListArchive),
+    Adopt(adoption::adopt::Adopt),
+    Seal(adoption::seal::Seal),
+    Release(adoption::release::Release),
     RemoveLeftover(relocation::leftovers::Removal),
 }
 
@@ -62,6 +65,7 @@ pub enum StepResult {
     ArchiveListed(relocation::unknown_databases::Listed),
     /// `pg_stat_statements` on the primary has no entry of a dropped database.
     StatementsCleared,
+    DatabaseTakenOver(adoption::adopt::TakenOver),
     /// An import's source was closed this many milliseconds ago.
     SourceClosed(u32),
     /// Positions of the change streams of a moving tenant.
@@ -102,6 +106,9 @@ macro_rules! with_workflow {
             Task::Maintain($workflow) => $call,
             Task::TimeDrill($workflow) => $call,
             Task::ListArchive($workflow) => $call,
+            Task::Adopt($workflow) => $call,
+            Task::Seal($workflow) => $call,
+            Task::Release($workflow) => $call,
             Task::RemoveLeftover($workflow) => $call,
         }
     };

@@ -221,6 +221,13 @@ pub struct State {
     /// Maintenance runs, open and recently ended. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub maintenance: OrdMap<crate::ids::MaintenanceId, Arc<crate::tenant::maintenance::Run>>,
+    /// The tenants whose database was adopted, and has not moved since. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub adoptions: OrdMap<TenantId, crate::tenant::adoption::Adoption>,
+    /// The adopted databases that their tenants left behind. An entry stays after its tenant is removed. Left out
+    /// while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub left_databases: OrdMap<TenantId, crate::tenant::adoption::LeftDatabase>,
 }
 
 /// The cluster itself.
@@ -464,7 +471,7 @@ impl State {
     }
 
     /// Removes a tenant and frees its claims, such as its slug. Call this only after verifying that the tenant's
-    /// database is gone.
+    /// database is gone, or was released.
     pub(crate) fn remove_tenant(&mut self, id: &TenantId, at: Stamp) {
         let Some(tenant) = self.tenants.get(id).cloned() else {
             return;
@@ -489,6 +496,7 @@ impl State {
         let logins = std::mem::take(&mut self.logins).into_iter();
         self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
         self.locales.remove(id);
+        self.adoptions.remove(id);
         self.masks.copies.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);

@@ -9,6 +9,7 @@ use crate::machine::state::State;
 use crate::monitoring::alert::{self, Kind, Occurrence};
 use crate::monitoring::alert_rules::{AlertEvaluation, XID_STEP};
 use crate::monitoring::health::{XID_BAD, XID_WARNING};
+use crate::values::Name;
 
 const HELD_S: u64 = 30 * 60;
 /// A transaction manager normally ends a prepared transaction within a second.
@@ -58,7 +59,12 @@ pub(super) fn of_member(
                 "" => String::new(),
                 database => format!(" in database {database}"),
             };
-            blocking.push(occurrence(state, &one.database, format!("{holder}{place}; {remedy}")));
+            blocking.push(occurrence(
+                state,
+                &group.name,
+                &one.database,
+                format!("{holder}{place}; {remedy}"),
+            ));
         } else if one.predates_agent && is_blocking(one, u64::MAX) {
             // An agent's restart must not resolve the alert.
             evaluation.cannot_tell(Kind::VacuumBlocked, member);
@@ -113,9 +119,10 @@ fn remedy(kind: HolderKind) -> &'static str {
 pub(super) fn of_primary(
     evaluation: &mut AlertEvaluation,
     state: &State,
-    group: &str,
+    name: &Name,
     report: Option<&Report>,
 ) {
+    let group = name.as_str();
     let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
     let Some(report) = report else {
         evaluation.cannot_tell(ending, group);
@@ -138,7 +145,7 @@ pub(super) fn of_primary(
     }
     let millions = age / XID_STEP * XID_STEP / 1_000_000;
     let detail = format!("over {millions} million {unit} old in database {database}");
-    let found = [occurrence(state, database, detail)];
+    let found = [occurrence(state, name, database, detail)];
     if *age >= XID_BAD {
         evaluation.say_each(ending, group, &found);
         evaluation.cannot_tell(aging, group);
@@ -148,8 +155,9 @@ pub(super) fn of_primary(
 }
 
 /// A problem in a database. The problem names a tenant if the database is that tenant's own, or was kept for it.
-fn occurrence(state: &State, database: &str, detail: String) -> Occurrence {
+fn occurrence(state: &State, group: &Name, database: &str, detail: String) -> Occurrence {
     let id = database.get(.."t_0123456789ab".len()).and_then(|id| TenantId::parse(id).ok());
+    let id = id.or_else(|| state.adopter_of(group, database).map(|tenant| tenant.id.clone()));
     match id.filter(|id| state.tenants.contains_key(id)) {
         Some(id) => Occurrence::of(&id, format!("{id}: {detail}")),
         None => Occurrence { tenant: None, detail },

@@ -51,7 +51,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
             }
             if member.name == group.primary {
                 quotas(evaluation, state, group, report);
-                holders::of_primary(evaluation, state, group.name.as_str(), report);
+                holders::of_primary(evaluation, state, &group.name, report);
             }
         }
     }

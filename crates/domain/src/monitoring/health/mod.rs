@@ -292,6 +292,15 @@ fn isolated(
             format!("{} {}: {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
         return tell(Grade::Bad, message);
     }
+    // This does not depend on a finding, because the agent may not have reported one yet.
+    if state.is_unsealed(tenant) {
+        let message = format!(
+            "not sealed: old logins can connect to database {}; once they are unused, run `reeve tenant seal {}`",
+            state.database_of(tenant),
+            tenant.slug
+        );
+        return tell(Grade::Warning, message);
+    }
     let of_it = state.findings.values();
     let open = of_it.filter(|finding| finding.is_open() && finding.tenant.as_ref() == Some(&tenant.id));
     let open = open.count();

@@ -31,9 +31,13 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
                 of_tenant(&mut found, before, state, old, new);
             }
             // A tenant that never became active had no creation event, so it gets no deletion event.
-            DiffItem::Remove(id, old) if !is_held_by(before, old, Kind::Onboard) => {
+            DiffItem::Remove(id, old) if !is_new(before, old) => {
                 migrating.remove(id);
-                deleted.push((EventType::TenantDeleted, describe(state, old)));
+                let cause = if is_held_by(before, old, Kind::Release) { "release" } else { "" };
+                deleted.push((
+                    EventType::TenantDeleted,
+                    Data { cause: cause.to_owned(), ..describe(state, old) },
+                ));
             }
             DiffItem::Add(..) | DiffItem::Remove(..) => {}
         }
@@ -67,6 +71,12 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
     }
 }
 
+/// Whether the tenant has not become active yet.
+fn is_new(state: &State, tenant: &Tenant) -> bool {
+    is_held_by(state, tenant, Kind::Onboard)
+        || state.adoption_of(tenant).is_some_and(|adoption| adoption.adopted.is_none())
+}
+
 fn is_held_by(state: &State, tenant: &Tenant, kind: Kind) -> bool {
     state.holder(&tenant.id).is_some_and(|holder| holder.kind == kind)
 }
@@ -83,7 +93,7 @@ fn describe(state: &State, tenant: &Tenant) -> Data {
 }
 
 fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new: &Tenant) {
-    if is_held_by(before, old, Kind::Onboard) {
+    if is_new(before, old) {
         return;
     }
     let data = || describe(state, new);
@@ -156,6 +166,7 @@ fn of_operation(
     }
     match new.task.as_deref() {
         None if new.kind == Kind::Onboard => found.push((EventType::TenantCreated, versioned("create"))),
+        Some(Task::Adopt(_)) => found.push((EventType::TenantCreated, versioned("adopt"))),
         Some(Task::Erase(_)) if is_fully_erased(state, new) => {
             found.push((EventType::TenantErased, Data { slug: None, ..data("") }));
         }

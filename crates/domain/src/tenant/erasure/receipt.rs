@@ -11,6 +11,7 @@ use crate::backup::wal_archive::{self, Archive};
 use crate::backup::{DAY_MS, deleted, policy, store};
 use crate::ids::Stamp;
 use crate::machine::state::State;
+use crate::tenant::adoption::LeftDatabase;
 use crate::tenant::isolation::Rule;
 use crate::tenant::lineage::{Family, Relative};
 use crate::tenant::location_history::{self, Visit};
@@ -47,7 +48,8 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
 /// The entries of a receipt. `keep_ms` is how long scheduled backups of the registry are kept, if any are taken.
 pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let visits: Vec<Visit> = erasure.ids.iter().flat_map(|id| location_history::of(state, id, now)).collect();
-    let mut entries = databases(state, erasure, &visits);
+    let mut entries: Vec<Entry> = left_databases(state, erasure).map(left_database).collect();
+    entries.extend(databases(state, erasure, &visits));
     entries.extend(statements(state, erasure));
     entries.extend(stores(state, erasure));
     entries.extend(wal_archives(state, erasure, family, visits, now));
@@ -97,6 +99,25 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
 
 const REPEAT: &str = "run `reeve tenant erase` again";
 
+/// The tenant's adopted databases that Reeve did not drop. An erasure does not touch them.
+fn left_databases<'a>(state: &'a State, erasure: &'a Erasure) -> impl Iterator<Item = &'a LeftDatabase> {
+    erasure.ids.iter().filter_map(move |id| state.left_databases.get(id))
+}
+
+fn left_database(left: &LeftDatabase) -> Entry {
+    let why = match left.is_released {
+        true => "it was released with all its rows, and not erased; only its owners can drop it",
+        false => {
+            "it was adopted, stayed on the lost group, and was not erased; drop it if the server still exists"
+        }
+    };
+    entry(format!("database {} on group {}", left.database, left.group), Fate::Remains(None), why)
+}
+
+fn has_left_database(state: &State, erasure: &Erasure, group: &Name) -> bool {
+    left_databases(state, erasure).any(|left| left.group == *group)
+}
+
 fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
     let one = |(name, verified): (&Name, &Option<Stamp>)| {
         let subject = format!("databases on group {name}");
@@ -108,6 +129,11 @@ fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
                 format!(
                     "the isolation check finds its database or roles again, as after a failover; {REPEAT}"
                 ),
+            ),
+            Some(_) if has_left_database(state, erasure, name) => entry(
+                format!("other {subject}"),
+                Fate::Gone(*verified),
+                "its primary has no kept copy or role of the tenant",
             ),
             Some(_) => entry(
                 subject,
@@ -149,6 +175,9 @@ fn statements(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let mut entries = Vec::new();
     for (name, verified) in &erasure.groups {
         let (fate, why) = match (erasure.statements.get(name), verified) {
+            _ if has_left_database(state, erasure, name) => {
+                (Fate::NotChecked, "not cleared for the adopted database, which was not erased")
+            }
             (Some(at), _) => (Fate::Gone(Some(*at)), "its primary has cleared them from pg_stat_statements"),
             (None, None) => (Fate::NotChecked, "not cleared yet"),
             (None, Some(_)) if state.is_external(name) => (

@@ -249,6 +249,8 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         damage: _,
         wal_positions: _,
         maintenance: _,
+        adoptions: _,
+        left_databases: _,
         policies: _,
         identities: _,
         allowed_hosts: _,
@@ -343,6 +345,7 @@ fn a_state_with_a_short_lease_and_an_unconfirmed_admission_is_read_as_it_was_wri
 fn every_event_is_read_as_it_was_written() {
     let (tenant, operation) = (TenantId::from_random(1), OperationId::from_random(2));
     let resolution = Resolution {
+        adopted_database: None,
         replicas: None,
         attributes: Default::default(),
         trust: Default::default(),

@@ -87,6 +87,7 @@ impl CallKind {
             | Rpc::CheckpointGetSignedCheckpoint
             | Rpc::ComplianceGetComplianceReport
             | Rpc::UsageGetAdvice
+            | Rpc::TenantGetAdoptionPlans
             | Rpc::SchemaGetSchema
             | Rpc::SchemaGetSchemaChunks => CallKind::Page,
             Rpc::SchemaPushSchema
@@ -364,6 +365,7 @@ mod tests {
                 Rpc::ResolverBatchResolve,
                 Rpc::SchemaGetSchema,
                 Rpc::SchemaGetSchemaChunks,
+                Rpc::TenantGetAdoptionPlans,
                 Rpc::UsageGetAdvice,
             ];
             let lists = rpc.path().contains("/List") || large.contains(&rpc);

@@ -172,6 +172,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
         let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
         let usage = || UsageHandler { ctx: ctx.clone() };
         let integrity = || IntegrityHandler { ctx: ctx.clone() };
+        let tenants = || TenantHandler { ctx: ctx.clone() };
         match rpc {
             Rpc::ClusterRemoveNode => {
                 let wire: v1::RemoveNodeRequest = read(rpc, &forwarded)?;
@@ -247,13 +248,20 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let answer = cdc::change::manage(ctx, &call, &read(rpc, &forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
-            Rpc::TenantListTenants => TenantHandler { ctx: ctx.clone() }
-                .list_tenants(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
+            Rpc::TenantListTenants => {
+                tenants().list_tenants(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::TenantListServerDatabases => {
+                tenants().list_server_databases(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::TenantGetAdoptionPlans => {
+                tenants().get_adoption_plans(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::TenantListOldLogins => {
+                tenants().list_old_logins(request(call, decode(&forwarded)?)).await.map(written)
+            }
             Rpc::TenantUpdateTenant => {
-                let tenants = TenantHandler { ctx: ctx.clone() };
-                tenants.update_tenant(request(call, read(rpc, &forwarded)?)).await.map(written)
+                tenants().update_tenant(request(call, read(rpc, &forwarded)?)).await.map(written)
             }
             Rpc::AgentSyncReplication => {
                 let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;

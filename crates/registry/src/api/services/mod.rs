@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 pub(super) mod access_policy;
+mod adoption;
 pub(super) mod agent;
 pub(super) mod alert;
 pub(super) mod audit;

@@ -16,6 +16,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use tonic::{Request, Response, Status};
 
+use super::adoption;
 use super::tenant_search::TenantSearch;
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::request::pagination::{self, Page};
@@ -257,10 +258,58 @@ impl TenantService for TenantHandler {
             operation: self.shown_operation(&answered.state, &operation).await?,
         }))
     }
+
+    async fn list_server_databases(
+        &self,
+        request: Request<v1::ListServerDatabasesRequest>,
+    ) -> Result<Response<v1::ListServerDatabasesResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::list_databases(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn get_adoption_plans(
+        &self,
+        request: Request<v1::GetAdoptionPlansRequest>,
+    ) -> Result<Response<v1::GetAdoptionPlansResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::plans(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn adopt_tenant(
+        &self,
+        request: Request<v1::AdoptTenantRequest>,
+    ) -> Result<Response<v1::AdoptTenantResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::adopt(self, &call, &wire).await.map(Response::new)
+    }
+
+    async fn list_old_logins(
+        &self,
+        request: Request<v1::ListOldLoginsRequest>,
+    ) -> Result<Response<v1::ListOldLoginsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::old_logins(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn seal_tenant(
+        &self,
+        request: Request<v1::SealTenantRequest>,
+    ) -> Result<Response<v1::SealTenantResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::seal(self, &call, &wire).await.map(Response::new)
+    }
+
+    async fn release_tenant(
+        &self,
+        request: Request<v1::ReleaseTenantRequest>,
+    ) -> Result<Response<v1::ReleaseTenantResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        adoption::release(self, &call, &wire).await.map(Response::new)
+    }
 }
 
 impl TenantHandler {
-    async fn shown_operation(
+    pub(super) async fn shown_operation(
         &self,
         state: &State,
         id: &OperationId,
@@ -272,7 +321,7 @@ impl TenantHandler {
     }
 }
 
-fn shown(state: &State, id: &TenantId) -> Option<v1::Tenant> {
+pub(super) fn shown(state: &State, id: &TenantId) -> Option<v1::Tenant> {
     state.tenants.get(id).map(|tenant| convert::tenant(state, tenant))
 }
 

@@ -21,6 +21,8 @@ use crate::policy;
 /// The name prefixes of read-only calls.
 const READ_VERBS: [&str; 9] =
     ["Get", "List", "Resolve", "BatchResolve", "Watch", "Wait", "Tail", "WhoAmI", "Empty"];
+/// Reads that need the permission of the write that they prepare.
+const PREPARE_A_WRITE: [Rpc; 2] = [Rpc::TenantListServerDatabases, Rpc::TenantGetAdoptionPlans];
 /// Writes that have no dry run, and why.
 const NO_DRY_RUN: &[(&str, &str)] = &[
     ("AgentService/SyncReplication", "an agent reports its replication status"),
@@ -85,7 +87,7 @@ fn every_write_has_a_dry_run_or_is_listed_as_an_exception() {
         if has_dry_run(rpc) && !is_change {
             problems.push(format!("{name} has a dry run, but the policy does not treat it as a write"));
         }
-        if is_change && is_read_only {
+        if is_change && is_read_only && !PREPARE_A_WRITE.contains(&rpc) {
             problems.push(format!("{name} is named like a read, but the policy treats it as a write"));
         }
     }

@@ -3,6 +3,7 @@
 //! of the affected object.
 
 mod access;
+mod adoption;
 mod alert;
 mod application;
 mod approval;
@@ -59,6 +60,8 @@ pub(super) fn all() -> Vec<ChangeRoute> {
         route("/tenants/{tenant}/end-session", Action::ChangeTenant, &session::Signal::End),
         route("/tenants/{tenant}/end-application", Action::ChangeTenant, &application::End),
         route("/tenants/{tenant}/delete", Action::DeleteTenant, &tenant::Delete),
+        route("/tenants/{tenant}/seal", Action::ChangeTenant, &adoption::Seal),
+        route("/tenants/{tenant}/release", Action::ExportTenant, &adoption::Release),
         route("/groups/{group}/switchover", Action::ChangeGroup, &group::Switchover),
         route("/groups/{group}/take-base-backup", Action::ChangeGroup, &base_backups::Job::Create),
         route("/groups/{group}/verify-base-backups", Action::ChangeGroup, &base_backups::Job::Verify),

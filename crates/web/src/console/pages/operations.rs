@@ -120,7 +120,9 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
     body.push(markup::section(visit.t("Details"), nothing(), details));
     let has_ended = matches!(operation.state(), State::Done | State::Undone);
     let tenant = match (operation.kind(), operation.state()) {
-        (Kind::Offboard, State::Done) => text(&operation.tenant_slug),
+        (Kind::Offboard | Kind::Release, State::Done) | (Kind::Adopt, State::Undone) => {
+            text(&operation.tenant_slug)
+        }
         _ => link(path(&["tenants", &operation.tenant_id]), &operation.tenant_slug),
     };
     Page {
@@ -168,6 +170,9 @@ fn kind(visit: &Visit, operation: &v1::Operation) -> String {
         Kind::Move => visit.t("Move"),
         Kind::Maintain => visit.t("Maintenance"),
         Kind::PlanMove => visit.t("Check a move"),
+        Kind::Adopt => visit.t("Adopt database"),
+        Kind::Seal => visit.t("Seal"),
+        Kind::Release => visit.t("Release database"),
         other => visit.word(other.as_str_name()),
     }
 }

@@ -94,8 +94,9 @@ impl Rollout {
         let is_member = self.members.contains_key(&tenant.id);
         let is_new = tenant.status == Status::Provisioning;
         // Down scripts drop data. So a rollback covers only the tenants that this rollout migrated, and the tenants
-        // that were created after the rollout started.
-        let may_join = !self.is_rolling_back || tenant.created > self.created;
+        // that were created after the rollout started. An adopted database got its versions from its former owners.
+        let is_younger = tenant.created > self.created && state.adoption_of(tenant).is_none();
+        let may_join = !self.is_rolling_back || is_younger;
         let is_concerned = is_member || (may_join && self.selection.holds(state, tenant));
         if !(is_in_use(tenant) || is_new) || !is_concerned {
             return None;

@@ -323,7 +323,11 @@ fn an_agent_gets_a_new_record_only_when_a_recorded_field_changes() {
         edit(&mut now);
         assert_ne!(now, was, "edit {at}");
         assert_eq!(says_the_same(&was, &now), same, "edit {at}");
-        assert_eq!(HostedTenant::of(&was) == HostedTenant::of(&now), same, "edit {at}");
+        assert_eq!(
+            HostedTenant::of(&world.state, &was) == HostedTenant::of(&world.state, &now),
+            same,
+            "edit {at}"
+        );
     }
 }
 

@@ -12,6 +12,7 @@ use reeve_convert::BadField;
 use reeve_convert::signed_record as signed;
 use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::group::Group;
+use reeve_domain::tenant::adoption::Adoption;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};
 use reeve_pki::Credentials;
@@ -39,6 +40,8 @@ pub(in crate::api) struct DeliveredRecords {
     tenants: BTreeMap<TenantId, Revision>,
     /// The tenants at the last scan.
     seen: Option<OrdMap<TenantId, Arc<Tenant>>>,
+    /// The adoptions at the last scan.
+    seen_adoptions: OrdMap<TenantId, Adoption>,
 }
 
 impl DeliveredRecords {
@@ -48,7 +51,12 @@ impl DeliveredRecords {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
         }
-        let mut delivered = DeliveredRecords { group: Revision(0), tenants: BTreeMap::new(), seen: None };
+        let mut delivered = DeliveredRecords {
+            group: Revision(0),
+            tenants: BTreeMap::new(),
+            seen: None,
+            seen_adoptions: OrdMap::new(),
+        };
         for (at, record) in held.iter().enumerate().filter(|(_, record)| !record.gone) {
             let revision = Revision(record.revision);
             match record.subject.split_once('/') {
@@ -99,6 +107,7 @@ impl DeliveredRecords {
             all.push((revision, body));
         }
         self.seen = Some(state.tenants.clone());
+        self.seen_adoptions = state.adoptions.clone();
         all.sort_by_key(|(revision, _)| *revision);
         while !all.is_empty() {
             let rest = all.split_off(all.len().min(BATCH_MAX));
@@ -120,7 +129,12 @@ impl DeliveredRecords {
             // for every changed tenant.
             DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
             // The record is unchanged since the last scan, so it was already delivered.
-            DiffItem::Update { old, new } if agent_record::says_the_same(old.1, new.1) => None,
+            DiffItem::Update { old, new }
+                if agent_record::says_the_same(old.1, new.1)
+                    && self.seen_adoptions.get(new.0) == state.adoptions.get(new.0) =>
+            {
+                None
+            }
             DiffItem::Update { new: (id, _), .. } => Some(id),
         });
         let placed = state.placed.get(&group.name);

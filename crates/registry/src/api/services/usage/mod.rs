@@ -184,7 +184,10 @@ impl UsageService for UsageHandler {
 
 /// Authorizes the caller's role. Returns the current State if this node is the leader. Otherwise returns `None`, and
 /// the call must be forwarded.
-async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Option<StateView>, Status> {
+pub(super) async fn state_if_leader(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+) -> Result<Option<StateView>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     check_version(&state, call)?;
@@ -196,6 +199,9 @@ fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     let needs = match call.rpc {
         reeve_proto::Rpc::UsageGetLoadHistory | reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,
         reeve_proto::Rpc::UsageGetAdvice => version::RELEASE_0_4,
+        reeve_proto::Rpc::TenantListServerDatabases
+        | reeve_proto::Rpc::TenantGetAdoptionPlans
+        | reeve_proto::Rpc::TenantListOldLogins => version::RELEASE_0_4,
         reeve_proto::Rpc::UsageGetRebalancePlan => version::RELEASE_0_3,
         reeve_proto::Rpc::UsageGetErrorCounts | reeve_proto::Rpc::UsageGetRolloutErrors => {
             version::RELEASE_0_4

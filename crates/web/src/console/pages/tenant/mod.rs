@@ -2,6 +2,7 @@
 //!
 //! The page omits the tenant's settings, because services may keep secrets in them.
 
+pub mod adoption;
 pub(super) mod advice;
 mod errors;
 mod overview;
@@ -46,7 +47,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     });
     Ok(Page {
         parent: link("/tenants", visit.t("Tenants")),
-        subtitle: join([code(&tenant.slug), state_badge(visit, &tenant)]),
+        subtitle: join([
+            code(&tenant.slug),
+            state_badge(visit, &tenant),
+            adoption::stage_badge(visit, &tenant),
+        ]),
         buttons: buttons(visit, &tenant, &group),
         refresh_ms: match tab {
             // Each refresh would check all of the tenant's tables again.

@@ -7,7 +7,7 @@ use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;
 
 use super::problems::{self, Findings};
-use super::{Tab, domains, errors, labels, schema_version};
+use super::{Tab, adoption, domains, errors, labels, schema_version};
 use crate::console::format::{self, path};
 use crate::console::markup::{self, Markup, Tone, badge, code, join, lines, link, nothing, text};
 use crate::console::pages::{alerts, connect, moves, operations};
@@ -17,11 +17,12 @@ use crate::console::visit::{Visit, local, read};
 const SIZE_CURRENT_S: u64 = 60;
 
 pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Vec<Markup> {
-    let (alerts, conditions, load, errors) = tokio::join!(
+    let (alerts, conditions, load, errors, adoption) = tokio::join!(
         alerts::of_tenant(visit, tenant),
         conditions(visit, tenant),
         load(visit, tenant),
-        errors::get(visit, tenant, problems::RECENT_ERRORS)
+        errors::get(visit, tenant, problems::RECENT_ERRORS),
+        adoption::section(visit, tenant)
     );
     let own_load = load.as_ref().ok().and_then(|list| list.tenants.first()?.load.as_ref());
     let lock_waits = own_load.map_or(0, |load| load.lock_waits);
@@ -31,6 +32,7 @@ pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant, group: &v1::Gro
         let running = operations::get(visit, &tenant.current_operation).await;
         sections.extend(running.map(|operation| moves::section(visit, &operation)));
     }
+    sections.extend(adoption);
     let sessions = link(Tab::Sessions.href(&tenant.slug), visit.t("Show the sessions"));
     let load =
         markup::section(visit.t("Load"), sessions, visit.checked(load.map(|list| figures(visit, &list))));

@@ -306,6 +306,13 @@ impl Show for Status {
                 title.push_str(&format!("  {} {}", operation.reason, operation.detail));
             }
             page = match &operation.move_status {
+                // The phase says enough while a move runs without errors.
+                Some(status)
+                    if status.progress.is_some()
+                        && operation.steps.iter().all(|step| step.error.is_empty()) =>
+                {
+                    page.and(pairs(status.facts()).under(title.trim_end()))
+                }
                 Some(status) => {
                     page.and(pairs(status.facts()).under(title.trim_end())).and(operation.steps_page())
                 }

@@ -1,4 +1,4 @@
-//! Runs this machine's `pg_dump` on a live database.
+//! Runs this machine's `pg_dump` and `psql` on a live database.
 
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
@@ -10,6 +10,10 @@ use reeve_pki::server_ca;
 pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
+/// Leaves out a zone that is only the importing role's or this client's own.
+const TIME_ZONE: &str = "SELECT setting FROM pg_catalog.pg_settings \
+    WHERE name = 'TimeZone' AND source NOT IN ('user', 'database user', 'client') AND setting <> 'localtime'";
+
 /// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. `pg_dump` prints its own
 /// messages to standard error.
 pub(crate) struct PgDump(Child);
@@ -18,7 +22,7 @@ impl PgDump {
     /// Dumps `tables`, each given by its schema and name, or the whole database if `tables` is empty. `snapshot` is
     /// the id of a snapshot that a replication slot has exported.
     pub(crate) fn start(url: &str, snapshot: Option<&str>, tables: &[(&str, &str)]) -> io::Result<PgDump> {
-        let mut command = Command::new("pg_dump");
+        let mut command = surviving_hangup("pg_dump")?;
         // Quote all names, because the tenant's server may run a later major version that reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname"]);
         command.arg(with_system_bundle(url, std::env::var("SSL_CERT_FILE").ok()));
@@ -42,6 +46,27 @@ impl PgDump {
         let mut numbers = text.split(|c: char| !c.is_ascii_digit());
         numbers.find_map(|number| number.parse().ok())
     }
+}
+
+/// Reads the time zone of the database's sessions. Returns `None` if `psql` is missing or cannot log in.
+///
+/// The import's own sessions cannot read it, because their driver sets the zone at login.
+pub(crate) fn time_zone(url: &str) -> Option<String> {
+    let mut command = surviving_hangup("psql").ok()?;
+    command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--command", TIME_ZONE]);
+    command.arg("--dbname").arg(with_system_bundle(url, std::env::var("SSL_CERT_FILE").ok()));
+    let output = command.env_remove("PGTZ").env("PGAPPNAME", APPLICATION_NAME).output().ok()?;
+    let zone = String::from_utf8(output.stdout).ok()?.trim().to_owned();
+    (output.status.success() && !zone.is_empty()).then_some(zone)
+}
+
+/// A command that ignores SIGHUP, as the import does. It keeps the terminal, so that it can ask for a password.
+fn surviving_hangup(program: &str) -> io::Result<Command> {
+    // The shell would report a missing program only through its exit code.
+    Command::new(program).arg("--version").output()?;
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", r#"trap '' HUP; exec "$0" "$@""#, program]);
+    Ok(command)
 }
 
 /// Replaces `sslrootcert=system` with the file of this machine's CAs, because libpq knows `system` only from version 16.

@@ -83,6 +83,16 @@ pub struct Session {
     connection: OnceLock<Connection>,
     people: OnceLock<reeve_convert::people::People>,
     request_id: OnceLock<String>,
+    part: Option<Part>,
+}
+
+/// One of several tasks that a command runs at once, and whose progress it shows in one table.
+pub struct Part {
+    /// The prefix of the task's warnings.
+    pub name: String,
+    /// The table on the terminal. It is hidden while a warning is printed.
+    pub display: indicatif::ProgressBar,
+    pub phase: tokio::sync::watch::Sender<String>,
 }
 
 /// The registry connection, and the identity that it uses.
@@ -105,6 +115,20 @@ impl Session {
             connection: OnceLock::new(),
             people: OnceLock::new(),
             request_id: OnceLock::new(),
+            part: None,
+        }
+    }
+
+    /// A session for one part of this run. It has a request id of its own, and prints only warnings.
+    pub fn for_part(&self, part: Part) -> Session {
+        let globals = GlobalArgs { quiet: true, request_id: None, ..self.globals.clone() };
+        Session { part: Some(part), ..Session::new(globals, NodesArgs { nodes: self.nodes.clone() }) }
+    }
+
+    /// Reports what a part is doing. Does nothing in any other session.
+    pub fn phase(&self, phase: &str) {
+        if let Some(part) = &self.part {
+            part.phase.send_replace(phase.to_owned());
         }
     }
 
@@ -226,6 +250,9 @@ impl Session {
 
     /// Writes text to standard output unchanged. Returns false if the reader has closed the pipe.
     pub fn put(&self, text: &str) -> Result<bool, Failure> {
+        if self.part.is_some() {
+            return Ok(true);
+        }
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
@@ -253,7 +280,10 @@ impl Session {
             false => printable_lines(message),
         };
         // Ignore a failed write, because there is nowhere else to report the error.
-        let _ = writeln!(io::stderr().lock(), "{message}");
+        let _ = match &self.part {
+            Some(part) => part.display.suspend(|| writeln!(io::stderr().lock(), "{}: {message}", part.name)),
+            None => writeln!(io::stderr().lock(), "{message}"),
+        };
     }
 
     /// Colours the text, if colours are enabled.

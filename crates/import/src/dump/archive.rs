@@ -48,6 +48,42 @@ pub(super) fn copy_custom(
     io::copy(&mut source.reader, &mut io::sink()).map(drop)
 }
 
+/// Receives a table's rows, or a large object with its OID. It need not read all of them.
+pub(super) type Visit<'a> = dyn FnMut(&Entry, Option<u32>, &mut dyn BufRead) -> io::Result<()> + 'a;
+
+/// Like [`copy_custom`], but passes the unconverted data to `visit`.
+pub(super) fn read_custom(
+    toc: &Toc,
+    entries: &[Entry],
+    reader: Reader,
+    visit: &mut Visit<'_>,
+) -> io::Result<()> {
+    let with_data = entries.iter().filter(|entry| entry.has_data);
+    let mut pending: HashMap<i64, &Entry> = with_data.map(|entry| (entry.id, entry)).collect();
+    let mut source = Source { reader, blocks: Blocks::new(toc.compression) };
+    let mut read = |source: &mut Source, entry: &Entry, large_object: Option<u32>| -> io::Result<()> {
+        let mut data = source.data();
+        visit(entry, large_object, &mut data)?;
+        io::copy(&mut data, &mut io::sink()).map(drop)
+    };
+    while !pending.is_empty() {
+        let (block, id) = source.decode(Blocks::start)?;
+        let entry = pending.remove(&id).ok_or_else(toc::damaged)?;
+        if block == ROWS_BLOCK {
+            read(&mut source, entry, None)?;
+            continue;
+        }
+        loop {
+            match source.decode(Blocks::int)? {
+                0 => break,
+                // The archive holds an OID as a signed number.
+                oid => read(&mut source, entry, Some(oid as u32))?,
+            }
+        }
+    }
+    io::copy(&mut source.reader, &mut io::sink()).map(drop)
+}
+
 pub(super) fn copy_files(
     toc: &Toc,
     entries: &[Entry],

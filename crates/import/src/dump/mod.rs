@@ -8,6 +8,7 @@
 //! No statement from a dump is executed on this machine. This module uses blocking I/O, so call it on its own thread.
 
 mod archive;
+pub mod contents;
 mod encoding;
 mod history;
 mod input;
@@ -43,6 +44,8 @@ pub struct Dump {
     rows: Rows,
     /// The rows of the migration history tables, by entry id. Empty unless `read_history` has read them in advance.
     history: BTreeMap<i64, Vec<u8>>,
+    /// The time zone of a live source's sessions. No dump records the server's own setting.
+    time_zone: Option<String>,
 }
 
 /// Where the rows are.
@@ -109,7 +112,7 @@ impl Dump {
 
     fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
         let history = BTreeMap::new();
-        Dump { entries, rows, history }
+        Dump { entries, rows, history, time_zone: None }
     }
 
     pub fn has_large_objects(&self) -> bool {

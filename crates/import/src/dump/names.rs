@@ -13,9 +13,7 @@ pub(super) fn copy(entry: &Entry) -> String {
         return String::new();
     }
     let words = Words::of(&entry.copy, true);
-    let list = words.0.iter().skip_while(|token| !token.is("(")).take_while(|token| !token.is(")"));
-    let names = list.filter(|token| matches!(token.class, Class::Word | Class::QuotedName));
-    let columns = match names.map(|token| quoted(&token.value())).collect::<Vec<_>>() {
+    let columns = match columns(entry).iter().map(|name| quoted(name)).collect::<Vec<_>>() {
         names if names.is_empty() => String::new(),
         names => format!("({}) ", names.join(", ")),
     };
@@ -23,6 +21,14 @@ pub(super) fn copy(entry: &Entry) -> String {
     let schema = schema.as_ref().unwrap_or(&entry.schema);
     let schema = if schema.is_empty() { String::new() } else { quoted(schema) + "." };
     format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
+}
+
+/// The columns that the entry's `COPY` statement lists.
+pub(super) fn columns(entry: &Entry) -> Vec<String> {
+    let words = Words::of(&entry.copy, true);
+    let list = words.0.iter().skip_while(|token| !token.is("(")).take_while(|token| !token.is(")"));
+    let names = list.filter(|token| matches!(token.class, Class::Word | Class::QuotedName));
+    names.map(|token| token.value()).collect()
 }
 
 /// Adds the schema to an `INSERT` whose table name is unqualified. Any other text is returned unchanged. It is enough

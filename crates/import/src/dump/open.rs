@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::{Dump, Encoding};
-use crate::pg_dump::PgDump;
+use crate::pg_dump::{self, PgDump};
 
 /// Why a dump was not opened.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +42,9 @@ impl Dump {
             },
         };
         let mut dump = dump.map_err(OpenError::Content)?;
+        if from.contains("://") {
+            dump.time_zone = pg_dump::time_zone(from);
+        }
         let again = |tables: Vec<(&str, &str)>| match from.contains("://") {
             true => {
                 let output = PgDump::start(from, snapshot, &tables).map_err(io::Error::other)?;

@@ -40,6 +40,9 @@ impl Properties {
                 found.read_setting(&Words(statement.to_vec()));
             }
         }
+        if let Some(zone) = &dump.time_zone {
+            found.settings.entry("timezone".to_owned()).or_insert_with(|| zone.clone());
+        }
         for (name, value) in settings {
             match value.as_str() {
                 "" => found.settings.remove(&name.to_ascii_lowercase()),

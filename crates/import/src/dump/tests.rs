@@ -263,6 +263,20 @@ fn text_is_converted_and_errors_name_the_tables_with_invalid_bytes() {
 }
 
 #[test]
+fn the_servers_time_zone_is_kept_unless_the_database_or_the_user_sets_one() {
+    let zone = |name: &str, given: &[(String, String)]| {
+        let dump = Dump {
+            time_zone: Some("Europe/Berlin".to_owned()),
+            ..Dump::of_path(&fixture(name), None).unwrap()
+        };
+        Properties::of(&dump, None, given).settings["timezone"].clone()
+    };
+    assert_eq!(zone("9.6.sql", &[]), "Europe/Berlin");
+    assert_eq!(zone("18.sql", &[]), "Asia/Ho_Chi_Minh");
+    assert_eq!(zone("9.6.sql", &[("timezone".to_owned(), "UTC".to_owned())]), "UTC");
+}
+
+#[test]
 fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
     for name in ["18.sql", "18.dump"] {
         let dump = Dump::of_path(&fixture(name), None).unwrap();

@@ -39,7 +39,7 @@ const ENDING_POLL: Duration = Duration::from_millis(5);
 
 /// A session in the source's database.
 pub(super) struct Backend {
-    pid: i32,
+    pub(super) pid: i32,
     pub(super) role: String,
     pub(super) is_superuser: bool,
     /// Whether the importing role can see the session's transaction.

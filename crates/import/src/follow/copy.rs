@@ -20,10 +20,11 @@ use tokio::time::{Instant, sleep};
 
 use super::closing::Closer;
 use super::history::History;
+use super::own_wal::OwnWal;
 use super::source::{Foreign, failed, refused};
 use super::switch::{self, ImportSwitch};
 use super::target::Target;
-use super::{Caller, FollowError, Loader, Options};
+use super::{Caller, FollowError, Loader, Options, queue};
 use crate::dump::Dump;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -59,6 +60,8 @@ pub struct Run<'a> {
     pub(super) caller: &'a dyn Caller,
     pub(super) options: Options,
     operation: OnceLock<String>,
+    /// The id of the new tenant.
+    tenant: OnceLock<String>,
     stage: Mutex<Stage>,
 }
 
@@ -75,6 +78,7 @@ impl<'a> Run<'a> {
             caller,
             options,
             operation: OnceLock::new(),
+            tenant: OnceLock::new(),
             stage: Mutex::new(Stage::Uploading),
         }
     }
@@ -120,6 +124,8 @@ impl<'a> Run<'a> {
         let history = History::read(&mut *self.foreign.session.lock().await, history_table).await;
         let history = history.map_err(failed)?;
         self.publish().await?;
+        // Queue only now, so that an import that waits for a table's lock holds up no other import.
+        queue::wait(self).await?;
         let (start, dump, order) = self.begin_dump(loader).await?;
         // `pg_dump` holds its own locks on the tables by this point. So close `locks`, the session that kept the
         // tables locked until then.
@@ -129,6 +135,7 @@ impl<'a> Run<'a> {
         let work = async {
             let operation = loader.start(order).await.map_err(FollowError::Caller)?;
             let id = self.operation.get_or_init(|| operation.id.clone());
+            self.tenant.get_or_init(|| operation.tenant_id.clone());
             loader.upload(dump, &operation).await.map_err(FollowError::Caller)?;
             *self.stage.lock() = Stage::Loading;
 
@@ -153,8 +160,9 @@ impl<'a> Run<'a> {
                 };
                 *self.stage.lock() = Stage::Confirmed;
                 let deadline = switch.closed_at().zip(self.options.max_pause);
+                let closed_at = switch.closed_at().filter(|_| self.options.records_pause);
                 let confirm = async {
-                    target.finish(&proof).await;
+                    target.finish(&proof, closed_at.map(|at| at.elapsed())).await;
                     Ok(())
                 };
                 tokio::try_join!(confirm, self.activation(deadline)).map(drop)
@@ -239,14 +247,14 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits until the operation has ended, and fails if the source stays closed for too long. `limit` holds the time
-    /// when the source was closed, and the maximum length of the pause.
+    /// Waits until the tenant is active or the operation has ended, and fails if the source stays closed for too long.
+    /// `limit` holds the time when the source was closed, and the maximum length of the pause.
     async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), FollowError> {
         let (mut seen, mut advanced) = (None, Instant::now());
         loop {
             let operation = self.look().await;
             if let Some(operation) = &operation {
-                if has_ended(operation) {
+                if has_ended(operation) || is_activated(operation) {
                     return Ok(());
                 }
                 check_running(operation)?;
@@ -270,9 +278,9 @@ impl<'a> Run<'a> {
 
     /// Checks the source repeatedly. Returns an error once the import cannot or must not continue.
     async fn watch(&self, lsn: u64, history: &History) -> FollowError {
-        let mut round = 0;
+        let (mut round, mut own_wal) = (0, OwnWal::default());
         while self.stage() < Stage::Confirmed {
-            match self.check_source(lsn, history, round).await {
+            match self.check_source(lsn, history, round, &mut own_wal).await {
                 Err(error) if self.stage() < Stage::Confirmed => return error,
                 _ => sleep(WATCH_EVERY).await,
             }
@@ -281,11 +289,20 @@ impl<'a> Run<'a> {
         std::future::pending().await
     }
 
-    async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), FollowError> {
+    async fn check_source(
+        &self,
+        lsn: u64,
+        history: &History,
+        round: u64,
+        own_wal: &mut OwnWal,
+    ) -> Result<(), FollowError> {
         // Keep the closer's session alive. An idle session might be disconnected before the switch needs it.
         self.closer.session.lock().await.ping().await.map_err(|error| failed(error.into()))?;
         let (source, mut session) = (&self.foreign.source, self.foreign.session.lock().await);
-        let retained = slot::retained_bytes(source, &mut session).await.map_err(failed)?;
+        let mut retained = slot::retained_bytes(source, &mut session).await.map_err(failed)?;
+        if let Some(tenant) = self.tenant.get() {
+            retained = retained.saturating_sub(own_wal.update(&mut session, tenant).await?);
+        }
         if retained > self.options.max_retained_wal {
             return Err(FollowError::RetainedWal(retained));
         }
@@ -312,6 +329,13 @@ pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError
 
 pub(super) fn has_ended(operation: &v1::Operation) -> bool {
     matches!(operation.state(), State::Done | State::Undone | State::Stuck)
+}
+
+/// Whether the tenant is active. The operation may still have a step left, but it can no longer be undone.
+pub(super) fn is_activated(operation: &v1::Operation) -> bool {
+    let mut steps = operation.steps.iter();
+    operation.state() == State::Done
+        || steps.any(|step| step.name == Goal::Activate.as_str() && step.state() == v1::step::State::Done)
 }
 
 fn is_open(operation: &v1::Operation, goal: Goal) -> bool {

@@ -12,7 +12,7 @@ use reeve_client::v1::operation::State;
 use reeve_database::Error;
 use tokio::time::{sleep, timeout};
 
-use super::copy::{POLL_EVERY, Run, Stage, has_ended};
+use super::copy::{POLL_EVERY, Run, Stage, has_ended, is_activated};
 
 /// The reason that an import gives when it cancels its own operation. "Its client" means the program that runs the
 /// import.
@@ -40,8 +40,8 @@ impl Run<'_> {
         Box::pin(conclude(self, ended))
     }
 
-    /// Cancels the operation, and waits until it has ended or is being undone. Returns the operation, or `None` if it
-    /// never began or the wait timed out.
+    /// Cancels the operation, and waits until it has ended, is being undone or has activated the tenant. Returns the
+    /// operation, or `None` if it never began or the wait timed out.
     pub fn cancel(&self) -> LocalBoxFuture<'_, Option<v1::Operation>> {
         Box::pin(decide(self))
     }
@@ -62,7 +62,7 @@ async fn conclude(run: &Run<'_>, ended: Option<v1::Operation>) -> Outcome {
     let is_undone = !is_confirmed || matches!(state, Some(State::Undoing | State::Undone));
     let outcome = match decided {
         _ if is_undone => Outcome::Undone { reopened: reopen(run).await },
-        Some(operation) if operation.state() == State::Done => Outcome::Active(Box::new(operation)),
+        Some(operation) if is_activated(&operation) => Outcome::Active(Box::new(operation)),
         _ => Outcome::Unknown,
     };
     clean_up(run).await;
@@ -75,7 +75,11 @@ async fn decide(run: &Run<'_>) -> Option<v1::Operation> {
         loop {
             run.caller.cancel(id, CANCEL_REASON).await;
             match run.look().await {
-                Some(operation) if has_ended(&operation) || operation.state() == State::Undoing => {
+                Some(operation)
+                    if has_ended(&operation)
+                        || is_activated(&operation)
+                        || operation.state() == State::Undoing =>
+                {
                     return operation;
                 }
                 _ => sleep(POLL_EVERY).await,

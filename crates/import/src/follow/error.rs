@@ -3,11 +3,19 @@
 use std::io;
 use std::time::Duration;
 
+use super::UrlError;
+
 /// An error from the caller's code. The import returns it unchanged.
 pub type CallerError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error("the server has no such database")]
+    NoDatabase,
+    #[error("another command is going back to this database")]
+    GoingBack,
     #[error("cannot connect to {host} port {port}")]
     Connect { host: String, port: u16, why: String, has_password: bool },
     #[error(

@@ -2,8 +2,8 @@
 //! source database to all sessions.
 //!
 //! ```text
-//! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
-//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the registry decides ──┘
+//! needs ─► publication ─► queue ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
+//!          └──────────── a failure here undoes everything, and reopens the source ──────┘  └─ the registry decides ──┘
 //! ```
 //! Once the import has confirmed that the copy is complete, the source is reopened only if the registry undoes the
 //! operation.
@@ -18,8 +18,12 @@ mod closing;
 mod copy;
 mod ending;
 mod error;
+mod former;
 mod history;
 mod needs;
+mod own_wal;
+mod queue;
+mod server;
 mod source;
 mod switch;
 mod target;
@@ -36,9 +40,11 @@ pub use self::closing::Closer;
 pub use self::copy::Run;
 pub use self::ending::{CANCEL_REASON, Outcome};
 pub use self::error::{CallerError, FollowError};
+pub use self::former::{Differences, Former, Reader};
 pub use self::needs::{Need, Needs, Plan, SLOTS};
+pub use self::server::{Database, databases};
 pub use self::source::Foreign;
-pub use self::url::{Address, UrlError};
+pub use self::url::{Address, UrlError, with_database};
 use crate::dump::Dump;
 
 /// The user's options for an import.
@@ -51,6 +57,8 @@ pub struct Options {
     /// The import gives up if its slot makes the source retain more than this many bytes of WAL.
     pub max_retained_wal: u64,
     pub accept_differences: Accept,
+    /// Whether the agent and the registry can record when the source was closed.
+    pub records_pause: bool,
 }
 
 /// The future that a fallible method of [`Caller`] or [`Loader`] returns.

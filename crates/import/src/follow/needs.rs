@@ -11,6 +11,7 @@ use sqlx::{PgConnection, Row};
 
 use super::FollowError;
 use super::closing::{self, Closer};
+use super::queue::{self, Free};
 use super::source::{Foreign, failed, refused};
 use crate::pg_dump::{INSTALL, PgDump};
 
@@ -21,8 +22,6 @@ const NAMES_MAX: usize = 5;
 
 const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS is_standby, \
         current_setting('wal_level') = 'logical' AS is_logical, \
-        current_setting('max_replication_slots')::bigint - (SELECT count(*) FROM pg_replication_slots) AS slots, \
-        current_setting('max_wal_senders')::bigint - (SELECT count(*) FROM pg_stat_replication) AS senders, \
         rolsuper OR rolreplication OR coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'MEMBER'), false) AS replicates, \
         pg_has_role(datdba, 'USAGE') AND has_database_privilege(d.oid, 'CREATE') AS owns, \
         CASE WHEN to_regrole('rds_superuser') IS NOT NULL THEN 'rds' \
@@ -92,9 +91,16 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     // Try a replication connection only once the other needs are met. Otherwise the connection error would only
     // repeat a problem that is already listed.
     if needs.iter().all(|need| need.remedy.is_none()) {
-        let login = foreign.source.replication().await.err();
-        let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();
-        needs.push(need(login.is_none(), "a replication connection", remedy));
+        if queue::enter(&mut inside, i32::MAX).await?.is_none() {
+            let login = foreign.source.replication().await.err();
+            queue::leave(&mut inside).await?;
+            let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();
+            needs.push(need(login.is_none(), "a replication connection", remedy));
+        } else {
+            notes.push(
+                "not checked: a replication connection, because other imports use the WAL senders".to_owned(),
+            );
+        }
         let plan = plan::inspect(&foreign.source).await.map_err(failed)?;
         needs.push(need(
             plan.obstacles.is_empty(),
@@ -132,7 +138,7 @@ async fn of_server(
 ) -> Result<(Vec<Need>, Vec<String>), FollowError> {
     let facts = sqlx::query(FACTS).fetch_one(&mut *session).await.map_err(refused)?;
     let (role, provider): (&str, &str) = (facts.get("role"), facts.get("provider"));
-    let (slots, senders): (i64, i64) = (facts.get("slots"), facts.get("senders"));
+    let Free { slots, senders, .. } = Free::read(session).await?;
     let all =
         [&tables.published, &tables.unlogged, &tables.views, &tables.extension_tables, &tables.sequences];
     let all: Vec<i64> = all.into_iter().flat_map(|list| tables::oids(list)).collect();

@@ -131,7 +131,7 @@ async fn end_others(session: &mut PgConnection) -> Result<(), Error> {
 }
 
 /// Makes a test login, so that any problem with the address gets a specific error. Returns the server's major version.
-async fn probe(options: &PgConnectOptions, address: &Address) -> Result<i32, FollowError> {
+pub(super) async fn probe(options: &PgConnectOptions, address: &Address) -> Result<i32, FollowError> {
     let mut session = match connect(&options.clone().options([(MARKER, "on")])).await {
         Ok(session) => session,
         Err(error) if error.to_string().contains("unsupported startup parameter") => {

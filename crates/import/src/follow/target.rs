@@ -9,7 +9,7 @@ use std::time::Duration;
 use prost::Message;
 use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
 use reeve_client::v1;
-use reeve_database::online::import::{DONE, PROGRESS, START};
+use reeve_database::online::import::{CLOSED, DONE, PROGRESS, START};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -75,10 +75,15 @@ impl Target {
     }
 
     /// Asks the agent to complete the step. The operation's state later shows whether the step succeeded.
-    pub(super) async fn finish(mut self, proof: &[String]) {
+    /// `closed_for` is the time since the source was closed.
+    pub(super) async fn finish(mut self, proof: &[String], closed_for: Option<Duration>) {
         let mut message = [vec![DONE], proof.join("\n").into_bytes()].concat();
         message.truncate(FRAME_BYTES_MAX);
         let closed = async {
+            if let Some(time) = closed_for {
+                let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+                self.tunnel.send(&[&[CLOSED][..], &ms.to_be_bytes()].concat()).await;
+            }
             self.tunnel.send(&message).await;
             self.tunnel.recv().await
         };

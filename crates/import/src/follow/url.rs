@@ -157,6 +157,11 @@ impl Address {
         Ok(address)
     }
 
+    /// The server and the database, without the login.
+    pub fn origin(&self) -> String {
+        format!("{}:{}/{}", self.host, self.port, self.database).replace(char::is_control, "?")
+    }
+
     pub(super) fn options(&self) -> PgConnectOptions {
         let mut options = PgConnectOptions::new_without_pgpass()
             .host(&self.host)
@@ -187,6 +192,23 @@ impl Address {
             }
         }
     }
+}
+
+/// The same URL for another database. libpq uses the last value of a parameter.
+pub fn with_database(url: &str, database: &str) -> String {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    // The login may contain a `?`.
+    let after_login = match rest.find(['@', '/']) {
+        Some(at) => &rest[at..],
+        None => rest,
+    };
+    let separator = match after_login.contains('?') {
+        true if url.ends_with(['?', '&']) => "",
+        true => "&",
+        false => "?",
+    };
+    let encoded: Vec<String> = database.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    format!("{url}{separator}dbname={}", encoded.concat())
 }
 
 /// Parses the URL, and refuses the parameters that the import's sessions do not support.
@@ -260,6 +282,16 @@ mod tests {
             let found =
                 format!("{} {} {} {} {password} {:?}", a.host, a.port, a.user, a.database, a.ssl_mode);
             assert_eq!(found, expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn another_database_replaces_the_one_in_the_url() {
+        for url in
+            ["postgres://h", "postgres://a:p?@h/d", "postgres://h/?", "postgres://h?dbname=d&port=5432"]
+        {
+            let address = parse(&with_database(url, "a&b é"), &[]).unwrap();
+            assert_eq!(address.origin(), "h:5432/a&b é", "{url}");
         }
     }
 

@@ -7,6 +7,7 @@ use reeve_client::v1::{self, ErrorReason, claim::Kind};
 use reeve_convert as convert;
 use reeve_domain::tenant::Setting;
 
+use super::databases::Chosen;
 use super::default_channel;
 use super::views::Tenant as Shown;
 use crate::args::dry_run::DryRunArgs;
@@ -16,7 +17,7 @@ use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 /// Create a tenant and its database
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
 )]
@@ -99,6 +100,17 @@ impl From<Class> for v1::tenant::Class {
 }
 
 impl Create {
+    /// These arguments for one of many databases, with one more label.
+    pub(super) fn of_database(&self, chosen: &Chosen, label: (String, String)) -> Create {
+        Create {
+            slug: chosen.slug.clone(),
+            display_name: Some(chosen.display_name.clone()),
+            domain: chosen.domains.clone(),
+            label: self.label.iter().cloned().chain([label]).collect(),
+            ..self.clone()
+        }
+    }
+
     /// Chooses the channel if `--channel` was not given.
     pub async fn choose_channel(&mut self, session: &Session) -> Result<(), Failure> {
         if self.channel.is_none() {

@@ -1,24 +1,35 @@
-//! `reeve tenant import`: creates a tenant from a dump, or from a live PostgreSQL database.
+//! `reeve tenant import`: creates a tenant from a dump, or from a live PostgreSQL database. It can also import many
+//! databases of one server, and go back to a source.
 //!
 //! `pg_dump` runs on this machine, so Reeve's database hosts never connect to an address that a user supplies.
 
+mod finish;
 mod follow;
+mod go_back;
+mod many;
+mod signals;
 
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
+use reeve_domain::backup::restore::REHEARSAL_DAYS;
+use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::pg_dump;
 use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
+use self::signals::Signals;
 use super::create::{self, Create};
+use super::databases::Selection;
 use crate::args::differences::DifferencesArgs;
 use crate::commands::schema::trial;
 use crate::failure::{Exit, Failure};
+use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::transfer::{self, Connection, FRAME_BYTES_MAX, Stopped};
 use crate::wait::{self, ExpectedOutcome};
@@ -27,20 +38,26 @@ use crate::wait::{self, ExpectedOutcome};
 const FRAMES_AHEAD: usize = 4;
 /// How long to wait for the rollback of a refused import, so that its slug is free for the next attempt.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The label that names the source of a tenant that was imported together with others.
+const IMPORTED_FROM: &str = "imported-from";
+/// The arguments that make no sense for many databases.
+const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name", "no_wait"];
 
-/// Create a tenant from a dump, or from a live PostgreSQL database
-#[derive(Debug, Args)]
+/// Create tenants from a dump, or from live PostgreSQL databases
+#[derive(Clone, Debug, Args)]
 #[command(
-    override_usage = "reeve tenant import [OPTIONS] --from <FILE|URL> --region <REGION> <SLUG>",
-    mut_arg("slug", unless_cleaning_up),
-    mut_arg("region", unless_cleaning_up),
+    override_usage = "reeve tenant import [OPTIONS] --from <FILE|URL> --region <REGION> <SLUG>\n       reeve tenant import [OPTIONS] --from <URL> --region <REGION> --databases <PATTERN>",
+    mut_arg("slug", |arg| optional_with(arg, &["databases", "list"], &["clean_up"])),
+    mut_arg("region", |arg| optional_with(arg, &[], &["clean_up", "go_back"])),
+    mut_arg("databases", |arg| arg.conflicts_with_all(FOR_ONE)),
+    mut_arg("list", |arg| arg.conflicts_with_all(FOR_ONE)),
     mut_arg("schema_version", |arg| arg.help(
         "The source's schema version, as a number or name. By default it is read from the source's migration history"
     )),
     mut_arg("locale", |arg| arg.help(
         "ICU locale for sorting text, such as vi-VN, or C to sort by code point. The default is the dump's locale"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and later writes to it are not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone."
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --region vn --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and later writes to it are not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
 )]
 pub struct Import {
     /// A dump file, - for standard input, or a postgresql:// URL
@@ -56,35 +73,110 @@ pub struct Import {
     /// It overrides the value in the dump. To leave out a setting that the dump has, pass NAME= without a value.
     #[arg(long, value_parser = create::label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
+    /// Import as a copy, which jobs and change streams skip, and which expires after 7 days
+    ///
+    /// The source is only read. With --databases or --list, each slug ends with -test, and no tenant gets a domain.
+    #[arg(long, conflicts_with_all = ["follow", "clean_up"])]
+    rehearse: bool,
+    /// Import nothing; suspend the tenant and reopen its source, if the tenant has taken no write
+    ///
+    /// The tenant's rows are compared with the source's. After a failure or Ctrl-C, the tenant stays in use.
+    #[arg(long, conflicts_with_all = ["follow", "clean_up", "rehearse", "migrate", "backup", "no_wait"])]
+    go_back: bool,
+    #[command(flatten)]
+    selection: Selection,
+    /// With --databases or --list: how many databases to work on at once
+    ///
+    /// With --follow, imports also queue for the server's WAL senders.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=32), value_name = "N")]
+    jobs: u16,
     #[command(flatten)]
     following: follow::FollowArgs,
+    #[command(flatten)]
+    finishing: finish::FinishArgs,
     #[command(flatten)]
     differences: DifferencesArgs,
     #[command(flatten)]
     create: Create,
 }
 
-/// Makes a required argument optional with `--clean-up`, which needs only `--from`.
-fn unless_cleaning_up(arg: clap::Arg) -> clap::Arg {
-    arg.required(false).required_unless_present("clean_up").default_value_if("clean_up", "true", "")
+/// Makes a required argument optional if one of the `options` or `flags` is given.
+fn optional_with(arg: clap::Arg, options: &[&'static str], flags: &[&'static str]) -> clap::Arg {
+    let mut arg = arg.required(false).required_unless_present_any([options, flags].concat());
+    for option in options {
+        arg = arg.default_value_if(*option, ArgPredicate::IsPresent, "");
+    }
+    for flag in flags {
+        arg = arg.default_value_if(*flag, "true", "");
+    }
+    arg
 }
 
-pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
-    if import.following.is_asked_for()? {
-        return Box::pin(follow::run(import, session)).await;
+pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
+    import.following.check()?;
+    // An older node would ignore the flag, and create a live tenant.
+    if import.rehearse && session.cluster_version().await? < RELEASE_0_4 {
+        return Err(Failure::too_old("nothing was imported", "--rehearse"));
     }
-    import.create.choose_channel(session).await?;
-    let channel = import.channel(session).await;
-    let (dump, order) = import.read(&channel, None, session).await?;
-    if import.create.trial.dry_run {
-        return import.dry_run(dump, order, &channel, session).await;
+    signals::survive_hangup()?;
+    match import.selection.is_empty() {
+        true => Box::pin(one(import, session)).await.map(drop),
+        false => Box::pin(many::run(import, session)).await,
     }
-    let operation = wait::started(create::start(&import.create, 0, Some(order), session).await?)?;
-    import.upload(dump, &operation.id, session).await?;
-    wait::answer(session, Some(operation), &import.create.wait, ExpectedOutcome::Done).await
+}
+
+/// Works on one database. Returns the length of the pause in milliseconds, if one was measured.
+async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failure> {
+    if import.following.clean_up {
+        return follow::clean_up(&import, session).await.map(|()| None);
+    }
+    if import.go_back {
+        return Box::pin(go_back::run(&import, session)).await.map(|()| None);
+    }
+    let imported = match import.following.follow {
+        true => Box::pin(follow::run(&mut import, session)).await?,
+        false => Box::pin(import.load(session)).await?,
+    };
+    let Some(operation) = imported else {
+        return Ok(None);
+    };
+    let slug = &import.create.slug;
+    if import.rehearse {
+        session.say(&format!("{slug} is a copy, and expires in {REHEARSAL_DAYS} days"));
+    }
+    let paused_ms = operation.move_status.as_ref().and_then(|status| status.paused_ms);
+    // Print last, because printing fails once the terminal has closed.
+    let finished = Signals::catch()?.or(import.finishing.run(slug, session)).await;
+    let printed = session.print(&FinishedOperation(operation.into()));
+    finished.and(printed).map(|()| paused_ms)
 }
 
 impl Import {
+    /// Imports a dump. Returns the operation if it is done, and `None` for a dry run or with `--no-wait`.
+    async fn load(&mut self, session: &Session) -> Result<Option<v1::Operation>, Failure> {
+        self.create.choose_channel(session).await?;
+        let channel = self.channel(session).await;
+        let (dump, order) = self.read(&channel, None, session).await?;
+        if self.create.trial.dry_run {
+            return self.dry_run(dump, order, &channel, session).await.map(|()| None);
+        }
+        let operation = wait::started(create::start(&self.create, 0, Some(order), session).await?)?;
+        let id = operation.id.clone();
+        self.upload(dump, &id, session).await?;
+        if self.create.wait.no_wait {
+            let printed =
+                wait::answer(session, Some(operation), &self.create.wait, ExpectedOutcome::Done).await;
+            return printed.map(|()| None);
+        }
+        session.say(&format!("{id}  (reeve op watch {id})"));
+        let ended = wait::until_ended(session, &id).await?;
+        if let Err(failure) = wait::verdict(&ended, ExpectedOutcome::Done) {
+            session.print(&FinishedOperation(ended.into()))?;
+            return Err(failure);
+        }
+        Ok(Some(ended))
+    }
+
     /// Fetches the channel. Returns an empty channel if the fetch fails, for example because the caller lacks the
     /// permission. In that case, only the agent checks the migration history.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
@@ -137,6 +229,7 @@ impl Import {
             accept_differences: self.differences.accepts_any(),
             accept_row_differences: self.differences.accept_row_differences,
             database_settings: properties.settings.into_iter().collect(),
+            rehearsal: self.rehearse,
             ..self.following.order()
         };
         Ok((dump, order))
@@ -160,6 +253,7 @@ impl Import {
     }
 
     async fn upload(&self, dump: Dump, operation: &str, session: &Session) -> Result<(), Failure> {
+        session.phase("copying");
         let sent = transfer::run(session, operation, async |agent| {
             send(|out| dump.write(out), session, agent).await
         });

@@ -2,8 +2,6 @@
 //! cannot find out whether the import succeeded, the source must stay closed to clients, and the CLI must print what
 //! to check.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::{tenants, until};
@@ -22,18 +20,13 @@ async fn an_import_that_is_stopped_before_the_switch_is_fully_undone() -> Result
     let app = channel(&fleet).await?;
     let old = OldServer::start(LOGICAL)?;
     old.create_customer("")?;
-    for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
+    for signal in [Signal::INT, Signal::TERM] {
         let (running, _) = follow(&app, &old, "").await?;
         running.signal(signal)?;
         running.expect(130, &["interrupted"]).await?;
         expect_undone(&app, &old)?;
     }
-    let plain = import(&app, "acme", &old.url(), "--switch manual");
-    let mut nohup = Command::new("nohup");
-    nohup.arg(plain.get_program()).args(plain.get_args());
-    nohup.envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let mut running = Running::start(&mut nohup)?;
-    let id = running.ready(&app).await?;
+    let (running, id) = follow(&app, &old, "").await?;
     running.signal(Signal::HUP)?;
     app.expect(&format!("op cancel {id}"), 0, &[])?;
     running.expect(8, &["CANCELLED"]).await?;

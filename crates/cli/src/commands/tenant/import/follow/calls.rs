@@ -10,11 +10,13 @@ use super::too_old;
 use crate::commands::tenant::create;
 use crate::commands::tenant::import::Import;
 use crate::failure::Failure;
+use crate::output::moving::MoveProgress;
 use crate::session::Session;
 use crate::{transfer, wait};
 
 impl Caller for Session {
     fn progress(&self, message: &str) {
+        self.phase(message);
         self.say(message);
     }
 
@@ -26,7 +28,14 @@ impl Caller for Session {
         Box::pin(async move {
             let request = self.ask(v1::GetOperationRequest { operation: id.to_owned(), read: None });
             let mut operations = self.api().ok()?.operations();
-            operations.get_operation(request).await.ok()?.into_inner().operation
+            let operation = operations.get_operation(request).await.ok()?.into_inner().operation?;
+            if let Some(progress) = operation.move_status.as_ref().and_then(|status| status.progress.as_ref())
+            {
+                let MoveProgress { phase, waiting_for, .. } = MoveProgress::from(progress);
+                let waits = if waiting_for.is_empty() { "" } else { ", waits for " };
+                self.phase(&format!("{}{waits}{waiting_for}", phase.replace('_', " ")));
+            }
+            Some(operation)
         })
     }
 

@@ -10,7 +10,6 @@ use reeve_import::follow::{CANCEL_REASON, Outcome, Run};
 use tokio::time::timeout;
 
 use crate::failure::{Exit, Failure};
-use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
@@ -18,12 +17,13 @@ use crate::wait::{self, ExpectedOutcome};
 /// immediate retry would fail.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Cleans up and prints the result. `ended` is the finished operation, or the error that stopped the import earlier.
+/// Cleans up, and returns the operation if the tenant is active. `ended` is the finished operation, or the error that
+/// stopped the import earlier.
 pub(super) async fn conclude(
     run: &Run<'_>,
     ended: Result<v1::Operation, Failure>,
     session: &Session,
-) -> Result<(), Failure> {
+) -> Result<v1::Operation, Failure> {
     if let Err(failure) = &ended {
         session.say(&format!("stopping the import: {}", failure.what));
     }
@@ -37,7 +37,7 @@ pub(super) async fn conclude(
         }
         Outcome::Active(operation) => {
             session.say(&format!("{} is active; the source stays closed to connections", run.slug()));
-            session.print(&FinishedOperation((*operation).into()))
+            Ok(*operation)
         }
         Outcome::Unknown => Err(unknown(run)),
     }

@@ -8,7 +8,7 @@ use crate::output::bytes;
 
 impl From<UrlError> for Failure {
     fn from(error: UrlError) -> Failure {
-        Failure::usage("--follow cannot use this source", error.why).fix(error.fix)
+        Failure::usage("--from cannot be used", error.why).fix(error.fix)
     }
 }
 
@@ -17,6 +17,9 @@ impl From<FollowError> for Failure {
         let message = error.to_string();
         let unmet = |why: String| Failure::new(Exit::Conflict, "the source cannot be followed", why);
         match error {
+            FollowError::Url(error) => error.into(),
+            FollowError::NoDatabase => Failure::new(Exit::NotFound, message, "").fix("check the database in --from"),
+            FollowError::GoingBack => Failure::new(Exit::Conflict, message, "").fix("wait until it has ended"),
             FollowError::Connect { why, has_password: false, .. } => Failure::error(message, why)
                 .fix("check the URL; if the server needs a password, put it in PGPASSWORD or ~/.pgpass"),
             FollowError::Connect { why, .. }

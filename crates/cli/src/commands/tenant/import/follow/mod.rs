@@ -8,17 +8,16 @@ mod calls;
 mod ending;
 mod errors;
 mod needs;
-mod signals;
 
 use clap::Args;
 use reeve_client::v1;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::cluster::version::RELEASE_0_3;
+use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_import::follow::{Address, Foreign, Needs, Options, Run};
 use serde::Serialize;
 
 use self::calls::NewTenant;
-use self::signals::Signals;
+use super::signals::Signals;
 use super::{Import, history_table};
 use crate::args::dry_run;
 use crate::args::moving::{SwitchArgs, SwitchMode};
@@ -33,7 +32,7 @@ pub(super) struct FollowArgs {
     ///
     /// At the switch to the new tenant, the source database is closed to all sessions. Needs PostgreSQL 13 or later.
     #[arg(long, conflicts_with_all = ["no_wait", "encoding"])]
-    follow: bool,
+    pub(super) follow: bool,
     #[command(flatten)]
     switching: SwitchArgs,
     /// With --follow: give up if the source keeps more WAL than this for the import
@@ -43,17 +42,16 @@ pub(super) struct FollowArgs {
     ///
     /// Removes the objects that the killed import left in the database given by --from. No SLUG is needed.
     #[arg(long)]
-    clean_up: bool,
+    pub(super) clean_up: bool,
 }
 
 impl FollowArgs {
-    /// Whether [`run`] handles the command.
-    pub(super) fn is_asked_for(&self) -> Result<bool, Failure> {
+    pub(super) fn check(&self) -> Result<(), Failure> {
         if !self.follow && !self.switching.is_default() {
             let failure = Failure::usage("--switch, --max-pause and --transaction-wait need --follow", "");
             return Err(failure.fix("add --follow, or leave them out"));
         }
-        Ok(self.follow || self.clean_up)
+        Ok(())
     }
 
     pub(super) fn order(&self) -> v1::Import {
@@ -61,19 +59,20 @@ impl FollowArgs {
     }
 }
 
-pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
+/// Returns the operation once the tenant is active, or `None` for a dry run.
+pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option<v1::Operation>, Failure> {
+    let mut signals = Signals::catch()?;
     let address = Address::parse(&import.from)?;
-    if import.following.clean_up {
-        return clean_up(&address, import.create.trial.dry_run, session).await;
-    }
-    check_order(&import, session).await?;
-    import.create.choose_channel(session).await?;
+    // The version is unknown if the caller lacks the permission to read it.
+    let version = signals.or(async { Ok::<_, Failure>(session.cluster_version().await.ok()) }).await?;
+    signals.or(check_order(import, version, session)).await?;
+    signals.or(import.create.choose_channel(session)).await?;
     let channel = import.channel(session).await;
-    let foreign = Foreign::open(&address).await?;
-    let leftovers = foreign.leftovers().await?;
+    let foreign = signals.or(Foreign::open(&address)).await?;
+    let leftovers = signals.or(foreign.leftovers()).await?;
     let FollowArgs { switching, max_retained_wal, .. } = import.following;
     let closer = needs::show(
-        Needs::check(&foreign, switching.max_pause).await?,
+        signals.or(Needs::check(&foreign, switching.max_pause)).await?,
         &leftovers,
         max_retained_wal,
         session,
@@ -83,12 +82,11 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         // import of that database cannot start.
         drop(closer);
         drop(foreign);
-        let (dump, order) = import.read(&channel, None, session).await?;
-        return import.dry_run(dump, order, &channel, session).await;
+        let (dump, order) = signals.or(import.read(&channel, None, session)).await?;
+        return signals.or(import.dry_run(dump, order, &channel, session)).await.map(|()| None);
     }
-    foreign.remove_leftovers(&leftovers, session).await?;
+    signals.or(foreign.remove_leftovers(&leftovers, session)).await?;
 
-    let mut signals = Signals::catch()?;
     let options = Options {
         slug: import.create.slug.clone(),
         is_switch_manual: switching.switch_mode == SwitchMode::Manual,
@@ -99,23 +97,18 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
             import.differences.accepts_any(),
             import.differences.accept_row_differences,
         ),
+        records_pause: version >= Some(RELEASE_0_4),
     };
     let run = Run::new(&foreign, &closer, options, session);
     let table = history_table(&channel);
-    let mut tenant = NewTenant { import: &mut import, channel: &channel, session };
-    let ended = tokio::select! {
-        biased;
-        interrupted = signals.next() => Err(interrupted),
-        ended = run.copy(&mut tenant, &table) => ended.map_err(Failure::from),
-    };
-    ending::conclude(&run, ended, session).await
+    let mut tenant = NewTenant { import, channel: &channel, session };
+    let ended = signals.or(run.copy(&mut tenant, &table)).await;
+    ending::conclude(&run, ended, session).await.map(Some)
 }
 
 /// Validates the new tenant with the registry, before the source is touched.
-async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
-    // Skip the version check if the cluster version cannot be read, for example because the caller lacks the
-    // permission.
-    if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
+async fn check_order(import: &Import, version: Option<u32>, session: &Session) -> Result<(), Failure> {
+    if version.is_some_and(|version| version < RELEASE_0_3) {
         return Err(too_old(&import.create.slug));
     }
     let request = v1::CreateTenantRequest {
@@ -145,10 +138,11 @@ impl Show for Removed {
     }
 }
 
-async fn clean_up(address: &Address, is_dry_run: bool, session: &Session) -> Result<(), Failure> {
-    let foreign = Foreign::open(address).await?;
+pub(super) async fn clean_up(import: &Import, session: &Session) -> Result<(), Failure> {
+    let address = Address::parse(&import.from)?;
+    let foreign = Foreign::open(&address).await?;
     let publications = foreign.leftovers().await?;
-    if is_dry_run && !publications.is_empty() {
+    if import.create.trial.dry_run && !publications.is_empty() {
         let would = format!("the publication {} would be removed", publications.join(", "));
         return dry_run::tell(session, would, Removed { publications });
     }

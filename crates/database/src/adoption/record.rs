@@ -1,0 +1,148 @@
+//! Keeps what a release needs to know, in the comment on the tenant's role `…_former`.
+//!
+//! A role's comment survives a restore of the database, reaches the server's replicas, and is in no dump. Neither the
+//! tenant nor an old login can change it. It has three lines, of which `server::adopted` reads the first two:
+//!
+//! ```text
+//! reeve adoption 1 open account    the format's version; open or sealed; whether the account is an old login
+//! Clinic A                         the database's name
+//! {…}                              everything else, as JSON
+//! ```
+
+use std::collections::BTreeMap;
+
+use reeve_domain::TenantId;
+use serde::{Deserialize, Serialize};
+
+use super::REFUSED;
+use super::objects::{Access, Defaults, Grant, Object};
+use super::renaming::Renaming;
+use super::survey::Properties;
+use crate::error::Error;
+use crate::identifiers::{Ident, literal, quoted};
+use crate::server::{Server, Statement};
+
+const START: &str = "reeve adoption 1 ";
+const READ: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles}";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub database: String,
+    pub is_sealed: bool,
+    pub is_used_by_account: bool,
+    /// Whether the schema version came from the tool's history table, and not from the operator.
+    pub trusts_history: bool,
+    pub renaming: Renaming,
+    /// As they were before the adoption.
+    pub properties: Properties,
+    /// The default privileges of the former owner, before the adoption.
+    pub defaults: Vec<((String, String), Vec<Grant>)>,
+    /// Those of the tenant's owner role, right after the adoption. `None` until the adoption has finished.
+    pub adopted_defaults: Option<Vec<((String, String), Vec<Grant>)>>,
+    /// Each distinct combination of an owner and grants. Most objects share one.
+    accesses: Vec<Access>,
+    /// By `Object::key`: the indexes into `accesses` before and right after the adoption. The second is `None` while
+    /// the object is being taken over.
+    objects: BTreeMap<String, (usize, Option<usize>)>,
+}
+
+impl Record {
+    pub fn new(database: &str, renaming: Renaming, properties: Properties, defaults: Defaults) -> Record {
+        Record {
+            database: database.to_owned(),
+            is_sealed: false,
+            is_used_by_account: false,
+            trusts_history: true,
+            renaming,
+            properties,
+            defaults: defaults.into_iter().collect(),
+            adopted_defaults: None,
+            accesses: Vec::new(),
+            objects: BTreeMap::new(),
+        }
+    }
+
+    /// `None` unless the tenant's database is adopted, or is being adopted.
+    pub async fn read(server: &Server, tenant: &TenantId) -> Result<Option<Record>, Error> {
+        let role = Ident::former(tenant);
+        let comment: Option<Option<String>> =
+            sqlx::query_scalar(server.fill(READ)).bind(role.as_str()).fetch_optional(server).await?;
+        let Some(comment) = comment.flatten() else {
+            return Ok(None);
+        };
+        let json = comment.strip_prefix(START).and_then(|rest| rest.splitn(3, '\n').nth(2));
+        let record = json.and_then(|json| serde_json::from_str::<Record>(json).ok());
+        let record = record.filter(|record| record.renaming.tenant == *tenant).ok_or_else(|| {
+            let why = format!(
+                "the comment on role {} is not a record of the adoption that this agent can read; it was edited, or \
+                 a later release wrote it",
+                role.as_str()
+            );
+            Error::permanent(REFUSED, why)
+        })?;
+        Ok(Some(record))
+    }
+
+    pub async fn save(&self, server: &Server) -> Result<(), Error> {
+        server.in_one_transaction("postgres", &[self.statement()?]).await
+    }
+
+    /// The statement that saves the record.
+    pub fn statement(&self) -> Result<Statement, Error> {
+        let stage = if self.is_sealed { "sealed" } else { "open" };
+        let account = if self.is_used_by_account { " account" } else { "" };
+        let json = serde_json::to_string(self).map_err(|error| Error::permanent(REFUSED, error))?;
+        let comment = format!("{START}{stage}{account}\n{}\n{json}", self.database);
+        Ok(format!("COMMENT ON ROLE {} IS {}", quoted(&self.renaming.former()), literal(&comment)))
+    }
+
+    /// The statements that make the old roles members of the tenant's roles. `exists` leaves out dropped roles.
+    pub fn memberships(&self, server: &Server, exists: impl Fn(&str) -> bool) -> Vec<Statement> {
+        let option = if server.connector().major >= 16 { " WITH INHERIT TRUE" } else { "" };
+        let pairs = self.pairs().filter(|(_, member)| exists(member));
+        pairs.map(|(role, member)| format!("GRANT {} TO {}{option}", quoted(role), quoted(member))).collect()
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
+        let members = self.renaming.members.iter();
+        members.flat_map(|(role, members)| members.iter().map(move |member| (role, member)))
+    }
+
+    /// Notes an object's owner and grants before it is taken over, unless that has begun.
+    pub fn begin(&mut self, object: &Object) {
+        if !self.is_pending(object) {
+            let index = self.index(&object.access);
+            self.objects.insert(object.key(), (index, None));
+        }
+    }
+
+    pub fn is_pending(&self, object: &Object) -> bool {
+        matches!(self.objects.get(&object.key()), Some((_, None)))
+    }
+
+    /// Notes what the pending objects have become, and forgets those that are gone.
+    pub fn finish(&mut self, objects: &[Object]) {
+        for object in objects {
+            if let Some(&(before, None)) = self.objects.get(&object.key()) {
+                let index = self.index(&object.access);
+                self.objects.insert(object.key(), (before, Some(index)));
+            }
+        }
+        self.objects.retain(|_, (_, adopted)| adopted.is_some());
+    }
+
+    pub fn before(&self, key: &str) -> Option<&Access> {
+        self.accesses.get(self.objects.get(key)?.0)
+    }
+
+    pub fn adopted(&self, key: &str) -> Option<&Access> {
+        self.accesses.get(self.objects.get(key)?.1?)
+    }
+
+    fn index(&mut self, access: &Access) -> usize {
+        self.accesses.iter().position(|known| known == access).unwrap_or_else(|| {
+            self.accesses.push(access.clone());
+            self.accesses.len() - 1
+        })
+    }
+}

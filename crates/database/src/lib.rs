@@ -6,6 +6,7 @@
 
 pub mod acting;
 pub mod admission;
+pub mod adoption;
 pub mod advice;
 pub mod agent_schema;
 pub mod backoff;

@@ -512,7 +512,7 @@ impl StepExecutor {
     }
 
     /// The context for a step that the agent runs without an order.
-    fn context<'a>(
+    pub(crate) fn context<'a>(
         &'a self,
         tenant: &'a TenantSpec,
         login: Option<&'a Login>,
@@ -573,6 +573,9 @@ impl StepExecutor {
             self.hosting.server().note_adopted(&tenant.id, Some(database));
         }
         steps::recreate_if_lost(kind.goal(), undo, &context, &*self.credentials).await?;
+        if !undo {
+            steps::adoption::catch_up(kind.goal(), &context).await?;
+        }
         let outcome = match undo {
             true => steps::undo(kind.goal(), &context).await?,
             false => steps::forward(kind.goal(), &context).await?,
@@ -672,7 +675,7 @@ fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
 }
 
 /// A spec for steps that need only the tenant's id and login.
-fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
+pub(crate) fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
     TenantSpec {
         id: tenant.clone(),
         slug: String::new(),

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use reeve_convert::time::{self, length};
-use reeve_database::Error;
 use reeve_database::cdc::polling;
 use reeve_database::identifiers::tenants_own;
 use reeve_database::provision::database_settings;
@@ -17,6 +16,7 @@ use reeve_database::schema::live::{Change, LiveRunner};
 use reeve_database::schema::lock_retry::{LockLimits, LockRetry};
 use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, privileges};
+use reeve_database::{Error, adoption};
 use reeve_domain::Stamp;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
@@ -135,9 +135,11 @@ impl Migrator<'_> {
     /// Returns as soon as the version has changed. If it went on and then failed, the step would report only the
     /// error, and the registry would not learn the new version.
     async fn next(&mut self) -> Result<bool, Error> {
+        let (context, channel) = (self.context, self.channel);
+        adoption::follow_history(context.hosting.server(), self.session(), &context.tenant.id, channel)
+            .await?;
         let ledger = Ledger::read(self.session()).await?;
-        let applied = ledger.versions(&self.channel.versions)?;
-        let (context, setup) = (self.context, &self.channel.setup);
+        let (applied, setup) = (ledger.versions(&channel.versions)?, &channel.setup);
         privileges::prepare(context.hosting.server(), self.session(), &context.tenant.id, setup).await?;
         self.catch_up(&ledger).await?;
         let (version, target) = (applied.version(), self.order.target_version);

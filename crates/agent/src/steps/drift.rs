@@ -32,16 +32,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
     let (channel, version) = (channel(context).await?, order.version);
-    let expected = expected(context, &channel, order).await?;
-    let found = Objects::read(context.hosting.server(), &context.tenant.id, &channel.setup).await?;
-    let mut ignored = expected.of_seeds.clone();
-    for objects in [&found, &expected.objects] {
-        ignored.extend(objects.matching(&channel.drift_ignore));
-    }
-    if order.skip_repeatables {
-        ignored.extend(expected.of_repeatables.iter().cloned());
-    }
-    let mut differences = found.differences(&expected.objects, &ignored);
+    let found = Objects::read(context.hosting.server(), &context.tenant.id, &channel.setup);
+    let mut differences = differences(context, &channel, order, found).await?;
     let difference_count = differences.len() as u32;
     differences.truncate(DIFFERENCES_MAX);
     Ok(Outcome::Done(Proof {
@@ -52,6 +44,26 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         })),
         ..Proof::of(format!("{difference_count} objects differ from version {}", channel.label(version)))
     }))
+}
+
+/// One line for each object that differs from what the channel's files build. `found` is awaited last, because building
+/// the shadow database can take minutes. The caller must hold the lock on the shadow database.
+pub(super) async fn differences(
+    context: &Context<'_>,
+    channel: &Channel,
+    order: &v1::CheckDrift,
+    found: impl Future<Output = Result<Objects, Error>>,
+) -> Result<Vec<String>, Error> {
+    let expected = expected(context, channel, order).await?;
+    let found = found.await?;
+    let mut ignored = expected.of_seeds.clone();
+    for objects in [&found, &expected.objects] {
+        ignored.extend(objects.matching(&channel.drift_ignore));
+    }
+    if order.skip_repeatables {
+        ignored.extend(expected.of_repeatables.iter().cloned());
+    }
+    Ok(found.differences(&expected.objects, &ignored))
 }
 
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {

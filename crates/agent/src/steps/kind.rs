@@ -222,6 +222,9 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         // continue.
         Goal::Maintain => (Operation, NoProgress, Primary, false, Unused),
         Goal::FinishCopy => (Tenant, NoProgress, Primary, true, Unused),
+        // A busy table can delay this step for any time. With `Run`, cancelling the operation interrupts it.
+        Goal::TakeOverDatabase => (Tenant, NoProgress, Primary, true, Run),
+        Goal::SealDatabase | Goal::ReturnDatabase => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Activate
         | Goal::Release
         | Goal::KeepDoors

@@ -9,6 +9,7 @@
 
 mod absence;
 mod adopt;
+pub(crate) mod adoption;
 pub(crate) mod backup;
 mod change_schema;
 mod database;
@@ -134,6 +135,9 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
         Goal::ConfirmFreeze => Box::pin(relocate::confirm_freeze(context)),
         Goal::RetireDatabase => Box::pin(relocate::retire(context)),
         Goal::RemoveCopy => Box::pin(relocate::remove_copy(context)),
+        Goal::TakeOverDatabase => Box::pin(adoption::take_over(context)),
+        Goal::SealDatabase => Box::pin(adoption::seal(context)),
+        Goal::ReturnDatabase => Box::pin(adoption::give_back(context)),
         Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
         Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => Box::pin(backup::forward(context)),
         Goal::DropDatabase => Box::pin(database::mark_and_drop(context)),
@@ -173,6 +177,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::CloseDoors => Box::pin(hba::reopen(context)),
         Goal::FreezeWrites => Box::pin(relocate::unfreeze(context)),
         Goal::AdoptDatabase => Box::pin(adopt::undo(context)),
+        Goal::TakeOverDatabase => Box::pin(adoption::give_back(context)),
         Goal::RestoreServer => Box::pin(backup::undo(context)),
         // When the registry orders this undo, it sends the allowlist that the tenant had before the change.
         Goal::ChangeDoors => Box::pin(hba::set(context)),
@@ -207,6 +212,8 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         | Goal::UnpublishChanges
         | Goal::RetireDatabase
         | Goal::RemoveCopy
+        | Goal::SealDatabase
+        | Goal::ReturnDatabase
         | Goal::DropDatabase
         | Goal::DropRoles
         | Goal::Activate

@@ -9,7 +9,9 @@
 //! The sampler runs a few queries in the database `postgres`. It never connects to a tenant's database.
 
 mod activity;
+mod adoption;
 mod advice;
+mod checks;
 mod errors;
 mod history;
 mod limits;
@@ -91,7 +93,15 @@ pub fn start(
     tasks.spawn("statement snapshots", statements::record(statements.clone(), hosting.clone()));
     tasks.spawn(
         "usage sync",
-        sync(hosting, api, history, (slow_log, statements), samples.clone(), publish_orders, publish_moves),
+        sync(
+            executor.clone(),
+            api,
+            history,
+            (slow_log, statements),
+            samples.clone(),
+            publish_orders,
+            publish_moves,
+        ),
     );
     tasks.spawn("limits", limits::run(executor, samples.clone(), orders));
     samples
@@ -171,7 +181,7 @@ async fn clear_statements(hosting: Hosting) {
 }
 
 async fn sync(
-    hosting: Hosting,
+    executor: Arc<StepExecutor>,
     api: Api,
     history: History,
     (slow_log, statements): (SlowLog, Statements),
@@ -180,7 +190,8 @@ async fn sync(
     publish_moves: watch::Sender<Option<OpenMoves>>,
 ) {
     let mut answering = JoinSet::new();
-    let checks = advice::Checks::new(hosting.clone());
+    let hosting = executor.hosting.clone();
+    let (adviser, adoptions) = (advice::Adviser::new(hosting.clone()), adoption::Adoptions::new(executor));
     loop {
         let mut request = v1::SyncUsageRequest::default();
         tokio::select! {
@@ -209,8 +220,13 @@ async fn sync(
         }
         for question in response.questions {
             if let Some(asked) = question.advice.clone() {
-                let checks = checks.clone();
-                answering.spawn(async move { (question.id, checks.answer(asked).await) });
+                let adviser = adviser.clone();
+                answering.spawn(async move { (question.id, adviser.answer(asked).await) });
+                continue;
+            }
+            if let Some(asked) = question.adoption.clone() {
+                let adoptions = adoptions.clone();
+                answering.spawn(async move { (question.id, adoptions.answer(asked).await) });
                 continue;
             }
             if question.history {

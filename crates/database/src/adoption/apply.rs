@@ -35,7 +35,11 @@ pub(super) struct Editor<'a> {
 }
 
 impl<'a> Editor<'a> {
-    pub async fn open(server: &'a Server, database: &str, progress: &'a Progress) -> Result<Editor<'a>, Error> {
+    pub async fn open(
+        server: &'a Server,
+        database: &str,
+        progress: &'a Progress,
+    ) -> Result<Editor<'a>, Error> {
         let mut session = server.control_of_any_owner(database).await?;
         // The record is saved afterwards, and its commit flushes these too.
         sqlx::raw_sql("SET synchronous_commit = off").execute(&mut session).await?;
@@ -48,7 +52,10 @@ impl<'a> Editor<'a> {
 
     /// Gives each object what `wanted` returns for it, in one transaction for each object. Returns only when a fresh
     /// list of the objects shows that nothing is left to change.
-    pub async fn change_each(&mut self, wanted: impl Fn(&Object) -> Option<Access> + Sync) -> Result<(), Error> {
+    pub async fn change_each(
+        &mut self,
+        wanted: impl Fn(&Object) -> Option<Access> + Sync,
+    ) -> Result<(), Error> {
         let mut rounds = 0;
         loop {
             let objects = self.objects().await?;
@@ -62,7 +69,8 @@ impl<'a> Editor<'a> {
                     continue;
                 }
                 first.get_or_insert(object);
-                let lock = (object.keyword == "TABLE" && object.access.owner != access.owner).then_some(&*object.name);
+                let lock = (object.keyword == "TABLE" && object.access.owner != access.owner)
+                    .then_some(&*object.name);
                 match self.try_once(lock, &statements).await {
                     Ok(true) => {}
                     Ok(false) => busy = busy.or(Some(object)),
@@ -81,10 +89,15 @@ impl<'a> Editor<'a> {
 
     /// Changes the database and its schemas in one transaction. The schema `public` belongs to whoever owns the
     /// database, so a change of only one of them could lock the old logins out.
-    pub async fn change_database(&mut self, wanted: impl Fn(&Object) -> Option<Access> + Sync) -> Result<(), Error> {
+    pub async fn change_database(
+        &mut self,
+        wanted: impl Fn(&Object) -> Option<Access> + Sync,
+    ) -> Result<(), Error> {
         for round in 0.. {
             let objects = self.objects().await?;
-            let changed = objects.iter().filter(|one| matches!(one.kind, Kind::Database | Kind::Schema | Kind::BuiltIn));
+            let changed = objects
+                .iter()
+                .filter(|one| matches!(one.kind, Kind::Database | Kind::Schema | Kind::BuiltIn));
             let changed = changed.filter_map(|one| Some((one, one.statements(&wanted(one)?))));
             let changed: Vec<_> = changed.filter(|(_, statements)| !statements.is_empty()).collect();
             match changed.first() {
@@ -92,7 +105,8 @@ impl<'a> Editor<'a> {
                 Some((object, _)) if round == ROUNDS_MAX => return Err(without_effect(object)),
                 Some(_) => {}
             }
-            let statements: Vec<Statement> = changed.into_iter().flat_map(|(_, statements)| statements).collect();
+            let statements: Vec<Statement> =
+                changed.into_iter().flat_map(|(_, statements)| statements).collect();
             self.run("the database's privileges", &statements).await?;
         }
         Ok(())
@@ -100,7 +114,9 @@ impl<'a> Editor<'a> {
 
     /// Runs the statements in one transaction, and repeats that until it gets its locks.
     pub async fn run(&mut self, what: &str, statements: &[Statement]) -> Result<(), Error> {
-        while !statements.is_empty() && !self.try_once(None, statements).await.map_err(|error| error.of(what))? {
+        while !statements.is_empty()
+            && !self.try_once(None, statements).await.map_err(|error| error.of(what))?
+        {
             self.wait_for(what).await;
         }
         Ok(())
@@ -119,8 +135,11 @@ impl<'a> Editor<'a> {
         let lock = table.map(|table| {
             format!("SET LOCAL lock_timeout = '{VACUUM_LOCK_TIMEOUT}'; LOCK ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; ")
         });
-        let script =
-            format!("{}SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'; {}", lock.unwrap_or_default(), statements.join(";\n"));
+        let script = format!(
+            "{}SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'; {}",
+            lock.unwrap_or_default(),
+            statements.join(";\n")
+        );
         let result = sqlx::raw_sql(ours(script)).execute(&mut self.session).await;
         self.progress.keep_alive();
         // These statements read no row, so PostgreSQL's own message is safe to show.

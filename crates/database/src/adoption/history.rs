@@ -31,7 +31,10 @@ pub(super) async fn versions(
 }
 
 /// The last migration in the history table of any tool that Reeve knows.
-pub(super) async fn last_migration(session: &mut PgConnection, objects: &[Object]) -> Result<Option<String>, Error> {
+pub(super) async fn last_migration(
+    session: &mut PgConnection,
+    objects: &[Object],
+) -> Result<Option<String>, Error> {
     for layout in Layout::ALL {
         let tables = objects.iter().filter(|one| one.kind == Kind::Table);
         for table in tables.filter(|table| layout.history_table() == Some(&table.short_name)) {

@@ -29,7 +29,8 @@ macro_rules! with_old_logins {
     };
 }
 
-const LOGINS: &str = with_old_logins!("SELECT tenant, name, is_administrator, 0::bigint FROM old ORDER BY 1, 2");
+const LOGINS: &str =
+    with_old_logins!("SELECT tenant, name, is_administrator, 0::bigint FROM old ORDER BY 1, 2");
 const SESSIONS: &str = with_old_logins!(
     "SELECT o.tenant, o.name, o.is_administrator, count(a.pid) FROM old o LEFT JOIN pg_stat_activity a
         ON a.datname = o.datname AND a.usesysid = o.id AND a.backend_type IN ('client backend', 'walsender')
@@ -95,7 +96,8 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     };
     let mut logins = old_logins(server).await?;
     logins.retain(|login| login.tenant == *tenant);
-    let revocations = sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
+    let revocations =
+        sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
     let revocations: Vec<Statement> = revocations.fetch_all(server).await?;
     let statements = [vec![admission::lock(tenant)], revocations].concat();
     server.execute_ending_blockers("postgres", &statements).await?;

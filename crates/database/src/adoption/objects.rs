@@ -181,7 +181,10 @@ impl Object {
 
     /// Whether the object is one of those that migrations create, and has an owner.
     pub fn is_content(&self) -> bool {
-        matches!(self.kind, Kind::Type | Kind::Other | Kind::Table | Kind::Sequence | Kind::Routine | Kind::View)
+        matches!(
+            self.kind,
+            Kind::Type | Kind::Other | Kind::Table | Kind::Sequence | Kind::Routine | Kind::View
+        )
     }
 
     /// The statements that give the object this owner and these grants. There are none if it has them.
@@ -208,7 +211,9 @@ impl Object {
 
 /// The default privileges of `role`, including PostgreSQL's own for `PUBLIC`.
 pub(super) fn defaults_of(objects: &[Object], role: &str) -> Defaults {
-    let public = |kind: &str, privilege| ((kind.to_owned(), String::new()), vec![Grant::new(Grantee::Public, privilege)]);
+    let public = |kind: &str, privilege| {
+        ((kind.to_owned(), String::new()), vec![Grant::new(Grantee::Public, privilege)])
+    };
     let own = objects.iter().filter(|one| one.kind == Kind::Defaults && one.access.owner == role);
     let own = own.map(|one| ((one.keyword.clone(), one.name.clone()), one.access.grants.clone()));
     [public("FUNCTIONS", "EXECUTE"), public("TYPES", "USAGE")].into_iter().chain(own).collect()
@@ -218,7 +223,8 @@ pub(super) fn defaults_of(objects: &[Object], role: &str) -> Defaults {
 pub(super) fn set_defaults(objects: &[Object], role: &str, wanted: &Defaults) -> Vec<Statement> {
     let current = defaults_of(objects, role);
     let schemas = objects.iter().filter(|one| one.kind == Kind::Schema);
-    let places: BTreeSet<String> = schemas.map(|one| format!("IN {}", one.key())).chain([String::new()]).collect();
+    let places: BTreeSet<String> =
+        schemas.map(|one| format!("IN {}", one.key())).chain([String::new()]).collect();
     let keys: BTreeSet<_> = current.keys().chain(wanted.keys()).collect();
     let mut statements = Vec::new();
     for key @ (kind, place) in keys {

@@ -20,7 +20,8 @@ const CLAIMS: &str = "SELECT tenant FROM {adopted} a WHERE datname = $1";
 
 /// Surveys the database, or returns why the agent cannot look into it.
 pub(super) async fn enter(server: &Server, database: &str) -> Result<Result<Survey, String>, Error> {
-    let claim: Option<String> = sqlx::query_scalar(server.fill(CLAIMS)).bind(database).fetch_optional(server).await?;
+    let claim: Option<String> =
+        sqlx::query_scalar(server.fill(CLAIMS)).bind(database).fetch_optional(server).await?;
     let Some(survey) = Survey::read(server, database).await? else {
         return Ok(Err("The server has no such database".to_owned()));
     };
@@ -79,14 +80,20 @@ pub(super) async fn find(
 fn cannot_act(server: &Server, survey: &Survey, owner: &str, what: &str) -> String {
     let account = quoted(&server.connector().account);
     match survey.is(owner, |role| role.is_superuser) {
-        true => format!("The superuser {owner} owns {what}; as {owner}, hand that to an ordinary role with ALTER … OWNER TO"),
-        false => format!("The agent's account lacks the privileges of the owner {owner}; run GRANT {} TO {account}", quoted(owner)),
+        true => format!(
+            "The superuser {owner} owns {what}; as {owner}, hand that to an ordinary role with ALTER … OWNER TO"
+        ),
+        false => format!(
+            "The agent's account lacks the privileges of the owner {owner}; run GRANT {} TO {account}",
+            quoted(owner)
+        ),
     }
 }
 
 /// The agent must be able to act for every owner, and no owner may gain from sharing one role with the others.
 fn of_owners(server: &Server, Found { survey, objects, renaming }: &Found) -> Vec<String> {
-    let owned = objects.iter().filter(|one| one.is_content() || matches!(one.kind, Kind::Database | Kind::Schema));
+    let owned =
+        objects.iter().filter(|one| one.is_content() || matches!(one.kind, Kind::Database | Kind::Schema));
     let mut by_owner: BTreeMap<&str, Vec<&Object>> = BTreeMap::new();
     for object in owned.filter(|one| one.access.owner != DATABASE_OWNER) {
         by_owner.entry(&object.access.owner).or_default().push(object);
@@ -97,9 +104,11 @@ fn of_owners(server: &Server, Found { survey, objects, renaming }: &Found) -> Ve
         if !survey.is(owner, |role| role.is_usable) {
             obstacles.push(cannot_act(server, survey, owner, &labels(objects)));
         }
-        let has_its_privileges = |other: &str| survey.is(other, |role| role.is_exempt() || role.member_of.contains(*owner));
+        let has_its_privileges =
+            |other: &str| survey.is(other, |role| role.is_exempt() || role.member_of.contains(*owner));
         for other in renaming.owners.iter().filter(|other| other != owner && !has_its_privileges(other)) {
-            let gained: Vec<&Object> = objects.iter().copied().filter(|object| would_gain(other, object)).collect();
+            let gained: Vec<&Object> =
+                objects.iter().copied().filter(|object| would_gain(other, object)).collect();
             if !gained.is_empty() {
                 obstacles.push(format!(
                     "A tenant's objects have one owner, so {other} would gain {}, which {owner} owns; give the \
@@ -135,14 +144,19 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
     let mut obstacles = Vec::new();
     if server.connector().major < 16 {
         let members = renaming.members.values().flatten();
-        let names = some(members.filter(|name| survey.is(name, |role| !role.inherits && !role.is_superuser)).cloned());
+        let names = some(
+            members.filter(|name| survey.is(name, |role| !role.inherits && !role.is_superuser)).cloned(),
+        );
         if !names.is_empty() {
-            obstacles.push(format!("{names} has NOINHERIT, and would be locked out; adopt on PostgreSQL 16 or later"));
+            obstacles.push(format!(
+                "{names} has NOINHERIT, and would be locked out; adopt on PostgreSQL 16 or later"
+            ));
         }
     }
     for name in renaming.owners.iter().chain(&renaming.applications).chain(&renaming.readers) {
         let logins = stand_ins(survey, name);
-        let sets_role = |login: &String| survey.is(login, |role| !role.inherits || role.settings.contains("role"));
+        let sets_role =
+            |login: &String| survey.is(login, |role| !role.inherits || role.settings.contains("role"));
         let is_split = !logins.contains(name) && !survey.is(name, |role| role.is_exempt());
         if is_split && (renaming.is_owner(name) || logins.iter().any(sets_role)) {
             obstacles.push(format!(
@@ -153,15 +167,20 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
     for roles in [&renaming.applications, &renaming.readers] {
         let roles: Vec<&String> = renaming.grantees(roles).collect();
         let differ = |object: &Object| {
-            object.is_content() && BTreeSet::from_iter(roles.iter().map(|role| object.access.privileges_of(role))).len() > 1
+            object.is_content()
+                && BTreeSet::from_iter(roles.iter().map(|role| object.access.privileges_of(role))).len() > 1
         };
         if objects.iter().any(differ) {
             let names = some(roles.iter().map(|role| (*role).clone()));
             obstacles.push(format!("The channel maps {names} to one role, so each would gain the other's grants; make those equal"));
         }
     }
-    for name in renaming.unneeded.iter().filter(|name| survey.logins_of(name).any(|(_, login)| login.can_connect)) {
-        obstacles.push(format!("The channel maps {name} to none, but logins use it; map it to application or reader"));
+    for name in
+        renaming.unneeded.iter().filter(|name| survey.logins_of(name).any(|(_, login)| login.can_connect))
+    {
+        obstacles.push(format!(
+            "The channel maps {name} to none, but logins use it; map it to application or reader"
+        ));
     }
     obstacles
 }
@@ -171,15 +190,20 @@ fn of_privileged_owners(request: &Request<'_>, Found { survey, objects, .. }: &F
     let is_forced = objects.iter().any(|one| one.forces_row_security);
     let is_in_files = |object: &Object| {
         let (name, channel) = (object.short_name.to_lowercase(), request.channel);
-        let files = channel.iter().flat_map(|one| one.versions.iter().chain(&one.repeatables).chain(&one.bootstrap));
+        let files =
+            channel.iter().flat_map(|one| one.versions.iter().chain(&one.repeatables).chain(&one.bootstrap));
         let mut statements = files.flat_map(|file| &file.up.statements);
-        channel.is_none_or(|one| one.templates.is_some()) || statements.any(|one| one.sql.to_lowercase().contains(&name))
+        channel.is_none_or(|one| one.templates.is_some())
+            || statements.any(|one| one.sql.to_lowercase().contains(&name))
     };
     let (mut bypassing, mut by_hand) = (Vec::new(), Vec::new());
     for object in objects.iter().filter(|one| one.runs_as_owner || one.kind == Kind::View) {
         if is_forced && survey.is(&object.access.owner, |owner| owner.bypasses_row_security) {
             bypassing.push(object.label());
-        } else if object.runs_as_owner && survey.is(&object.access.owner, |one| one.is_superuser) && !is_in_files(object) {
+        } else if object.runs_as_owner
+            && survey.is(&object.access.owner, |one| one.is_superuser)
+            && !is_in_files(object)
+        {
             by_hand.push(object.label());
         }
     }
@@ -199,7 +223,11 @@ fn of_privileged_owners(request: &Request<'_>, Found { survey, objects, .. }: &F
     bypassing.into_iter().chain(by_hand).collect()
 }
 
-fn of_row_security(server: &Server, request: &Request<'_>, Found { survey, objects, renaming }: &Found) -> Vec<String> {
+fn of_row_security(
+    server: &Server,
+    request: &Request<'_>,
+    Found { survey, objects, renaming }: &Found,
+) -> Vec<String> {
     let mut obstacles = Vec::new();
     let forced = some(objects.iter().filter(|one| one.forces_row_security).map(|table| table.name.clone()));
     if !forced.is_empty() && !server.capabilities().has(Capability::BypassRls) {
@@ -212,9 +240,13 @@ fn of_row_security(server: &Server, request: &Request<'_>, Found { survey, objec
         return obstacles;
     };
     let policies: Vec<&Object> = objects.iter().filter(|one| one.kind == Kind::Policy).collect();
-    let roles: BTreeSet<&str> = policies.iter().flat_map(|policy| &policy.access.grants).filter_map(Grant::role).collect();
+    let roles: BTreeSet<&str> =
+        policies.iter().flat_map(|policy| &policy.access.grants).filter_map(Grant::role).collect();
     for role in roles.into_iter().filter(|role| renaming.in_policies(role).is_none()) {
-        obstacles.push(format!("A policy names the role {role}; map it with `reeve schema push {}`", flag(role, "application")));
+        obstacles.push(format!(
+            "A policy names the role {role}; map it with `reeve schema push {}`",
+            flag(role, "application")
+        ));
     }
     let (group, choice) = (renaming.group(), channel.setup.without_policies);
     let (mut hidden, mut opened) = (Vec::new(), Vec::new());
@@ -227,8 +259,12 @@ fn of_row_security(server: &Server, request: &Request<'_>, Found { survey, objec
         let is_used = !renaming.forward(table, survey).privileges_of(&group).is_empty();
         match choice {
             None if is_used && !own.iter().any(admits) => hidden.push(table.name.clone()),
-            Some(WithoutPolicies::Allow) if own.is_empty() && table.forces_row_security => hidden.push(table.name.clone()),
-            Some(WithoutPolicies::Allow) if own.is_empty() && table.access.grants.iter().any(|one| one.to != Grantee::Owner) => {
+            Some(WithoutPolicies::Allow) if own.is_empty() && table.forces_row_security => {
+                hidden.push(table.name.clone())
+            }
+            Some(WithoutPolicies::Allow)
+                if own.is_empty() && table.access.grants.iter().any(|one| one.to != Grantee::Owner) =>
+            {
                 opened.push(table.name.clone());
             }
             _ => {}
@@ -261,7 +297,9 @@ fn of_properties(server: &Server, survey: &Survey) -> Vec<String> {
     for setting in &survey.properties.settings {
         let name = &setting.name;
         if !setting.can_be_set {
-            obstacles.insert(format!("A restore would lose the setting {name}; run GRANT SET ON PARAMETER {name} TO {account}"));
+            obstacles.insert(format!(
+                "A restore would lose the setting {name}; run GRANT SET ON PARAMETER {name} TO {account}"
+            ));
         }
         if let Some(role) = setting.role.as_ref().filter(|role| !survey.is(role, |role| role.is_usable)) {
             obstacles.insert(format!(

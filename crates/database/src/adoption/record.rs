@@ -23,7 +23,8 @@ use crate::identifiers::{Ident, literal, quoted};
 use crate::server::{Server, Statement};
 
 const START: &str = "reeve adoption 1 ";
-const READ: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles}";
+const READ: &str =
+    "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles}";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {

@@ -66,7 +66,8 @@ fn check_owners(server: &Server, record: &Record, survey: &Survey) -> Result<(),
             Some(_) => format!("GRANT {role} TO {account}"),
             None => format!("CREATE ROLE {role}; GRANT {role} TO {account}"),
         };
-        let why = format!("the agent cannot give the database back to its former owner {owner}; run {remedy}");
+        let why =
+            format!("the agent cannot give the database back to its former owner {owner}; run {remedy}");
         return Err(Error::permanent(REFUSED, why));
     }
     Ok(())
@@ -82,8 +83,10 @@ async fn admit_only_old_logins(server: &Server, record: &mut Record, survey: &Su
     statements.extend(record.memberships(server, |role| survey.roles.contains_key(role)));
     if provision::exists(server, &tenant).await? {
         let (database, all) = (quoted(&record.database), roles.iter().map(|role| quoted(role)));
-        statements.push(format!("REVOKE CONNECT ON DATABASE {database} FROM {}", Vec::from_iter(all).join(", ")));
-        statements.push(format!("GRANT CONNECT ON DATABASE {database} TO {}", quoted(&record.renaming.former())));
+        statements
+            .push(format!("REVOKE CONNECT ON DATABASE {database} FROM {}", Vec::from_iter(all).join(", ")));
+        statements
+            .push(format!("GRANT CONNECT ON DATABASE {database} TO {}", quoted(&record.renaming.former())));
     }
     server.execute_ending_blockers("postgres", &statements).await?;
     sqlx::query(server.fill(END_TENANTS_SESSIONS)).bind(&record.database).execute(server).await?;
@@ -117,11 +120,14 @@ async fn give_back(editor: &mut Editor<'_>, record: &Record, survey: &Survey) ->
     // have gone.
     editor
         .change_each(|object| {
-            let is_due = matches!(object.kind, Kind::Routine | Kind::View) && renaming.is_tenants(&object.access.owner);
+            let is_due = matches!(object.kind, Kind::Routine | Kind::View)
+                && renaming.is_tenants(&object.access.owner);
             wanted(object).filter(|_| is_due).map(|access| access.shared_with(&ddl))
         })
         .await?;
-    editor.change_each(|object| wanted(object).filter(|_| object.is_content() || object.kind == Kind::Policy)).await?;
+    editor
+        .change_each(|object| wanted(object).filter(|_| object.is_content() || object.kind == Kind::Policy))
+        .await?;
 
     let objects = editor.objects().await?;
     let mut statements = set_defaults(&objects, renaming.owner(), &former_defaults(&objects, record, survey));
@@ -130,7 +136,9 @@ async fn give_back(editor: &mut Editor<'_>, record: &Record, survey: &Survey) ->
     editor.change_database(wanted).await?;
     // This removes the tenant's default privileges, and its grants on objects of extensions.
     let roles = tenant_roles::existing(editor.server, &renaming.tenant).await?;
-    editor.run("the tenant's last grants", &roles::disown(editor.server, &roles, &quoted(renaming.owner()))).await
+    editor
+        .run("the tenant's last grants", &roles::disown(editor.server, &roles, &quoted(renaming.owner())))
+        .await
 }
 
 /// The owner and the grants that an object has in the released database. `None`: it stays as it is.
@@ -143,7 +151,9 @@ fn former_access(object: &Object, record: &Record, survey: &Survey) -> Option<Ac
             (&*before.owner, renaming.merge(object.kind, &before.grants, &adopted.grants, &now.grants))
         }
         (Some(before), _) => (&*before.owner, before.grants.clone()),
-        (None, _) if renaming.is_tenants(&now.owner) => (renaming.owner(), renaming.backward(object.kind, &now.grants)),
+        (None, _) if renaming.is_tenants(&now.owner) => {
+            (renaming.owner(), renaming.backward(object.kind, &now.grants))
+        }
         // An old login has created the object. `roles::disown` removes its grants to the tenant's roles.
         (None, _) if object.kind != Kind::Policy => return None,
         (None, _) => ("", renaming.backward(object.kind, &now.grants)),
@@ -163,7 +173,8 @@ fn former_defaults(objects: &[Object], record: &Record, survey: &Survey) -> Defa
     let adopted = record.adopted_defaults.clone().map_or_else(|| now.clone(), Defaults::from_iter);
     let keys: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let merged = keys.into_iter().map(|key| {
-        let [before, adopted, now] = [&before, &adopted, &now].map(|all| all.get(key).cloned().unwrap_or_default());
+        let [before, adopted, now] =
+            [&before, &adopted, &now].map(|all| all.get(key).cloned().unwrap_or_default());
         let mut grants = record.renaming.merge(Kind::Defaults, &before, &adopted, &now);
         grants.retain(|grant| grant.role().is_none_or(|role| survey.roles.contains_key(role)));
         (key.clone(), grants)

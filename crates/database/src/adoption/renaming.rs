@@ -39,7 +39,8 @@ impl Renaming {
         // A later migration may make the first grant to a reader.
         named.extend(setup.roles.names_of(Mapped::Reader).into_iter().map(str::to_owned));
         named.retain(|name| survey.roles.contains_key(name));
-        let mapped = |role| named.iter().filter(|name| setup.roles.get(name) == Some(role)).cloned().collect();
+        let mapped =
+            |role| named.iter().filter(|name| setup.roles.get(name) == Some(role)).cloned().collect();
         let mut renaming = Renaming {
             tenant: tenant.clone(),
             applications: mapped(Mapped::Application),
@@ -54,10 +55,12 @@ impl Renaming {
             renaming.grantees(&renaming.applications).any(|role| !table.access.privileges_of(role).is_empty())
         });
         let is_public = objects.iter().any(|object| {
-            matches!(object.kind, Kind::Table | Kind::View) && !object.access.privileges(&Grantee::Public).is_empty()
+            matches!(object.kind, Kind::Table | Kind::View)
+                && !object.access.privileges(&Grantee::Public).is_empty()
         });
         let users = users(survey, &named, &renaming.owners, is_public);
-        let stand_ins = |roles: &BTreeSet<String>| roles.iter().flat_map(|role| stand_ins(survey, role)).collect();
+        let stand_ins =
+            |roles: &BTreeSet<String>| roles.iter().flat_map(|role| stand_ins(survey, role)).collect();
         let owners = renaming.owners.iter().filter(|role| !survey.is(role, |role| role.is_exempt()));
         let mut members: BTreeMap<String, BTreeSet<String>> = BTreeMap::from([
             (renaming.ddl(), owners.cloned().collect()),
@@ -128,7 +131,8 @@ impl Renaming {
         let Access { owner, grants } = &object.access;
         if object.kind == Kind::Policy {
             let rename = |grant: &Grant| grant.role().and_then(|role| self.in_policies(role));
-            let roles = grants.iter().map(|one| rename(one).map_or(one.clone(), |role| Grant::of_role(&role, "")));
+            let roles =
+                grants.iter().map(|one| rename(one).map_or(one.clone(), |role| Grant::of_role(&role, "")));
             return Access::new("", roles);
         }
         let mut wanted: Vec<Grant> = grants.iter().flat_map(|grant| self.rename(object, grant)).collect();
@@ -145,9 +149,11 @@ impl Renaming {
         }
         if !self.follows_application {
             let is_open = |privilege: &str| {
-                matches!(object.kind, Kind::Routine | Kind::Type) && wanted.contains(&Grant::new(Grantee::Public, privilege))
+                matches!(object.kind, Kind::Routine | Kind::Type)
+                    && wanted.contains(&Grant::new(Grantee::Public, privilege))
             };
-            let usual = of_owner.iter().filter(|privilege| is_usual(object, privilege) && !is_open(privilege));
+            let usual =
+                of_owner.iter().filter(|privilege| is_usual(object, privilege) && !is_open(privilege));
             let usual: Vec<Grant> = usual.map(|privilege| Grant::of_role(&self.group(), privilege)).collect();
             wanted.extend(usual);
         }
@@ -166,7 +172,8 @@ impl Renaming {
                 (self.is_user(role) && !self.is_owner(role)).then(|| Grant::of_role(role, &grant.privilege))
             }
         });
-        let of_owner = ["CREATE", "TEMPORARY", "CONNECT"].map(|privilege| Grant::new(Grantee::Owner, privilege));
+        let of_owner =
+            ["CREATE", "TEMPORARY", "CONNECT"].map(|privilege| Grant::new(Grantee::Owner, privilege));
         let added = [
             Grant::of_role(&self.ddl(), "CREATE"),
             Grant::of_role(&self.ddl(), "TEMPORARY"),
@@ -236,7 +243,9 @@ impl Renaming {
             if is_policy && roles.is_empty() {
                 roles.extend(self.owners.first());
             }
-            all.extend(roles.into_iter().map(|role| Grant { to: Grantee::Role(role.clone()), ..grant.clone() }));
+            all.extend(
+                roles.into_iter().map(|role| Grant { to: Grantee::Role(role.clone()), ..grant.clone() }),
+            );
         }
         all
     }
@@ -257,7 +266,8 @@ fn owners(survey: &Survey, objects: &[Object]) -> Vec<String> {
         *counts.entry(&object.access.owner).or_default() += 1;
     }
     let mut owners = Vec::from_iter(counts);
-    owners.sort_by_key(|(name, count)| (survey.is(name, |role| role.is_superuser), std::cmp::Reverse(*count)));
+    owners
+        .sort_by_key(|(name, count)| (survey.is(name, |role| role.is_superuser), std::cmp::Reverse(*count)));
     match owners.is_empty() {
         true => vec![survey.owner.clone()],
         false => owners.into_iter().map(|(name, _)| name.clone()).collect(),
@@ -275,14 +285,17 @@ fn named_roles(survey: &Survey, objects: &[Object]) -> BTreeSet<String> {
 /// provider's monitoring connects to every database as one.
 fn users(survey: &Survey, named: &BTreeSet<String>, owners: &[String], is_public: bool) -> BTreeSet<String> {
     let is_named = |name: &String| named.contains(name) && survey.is(name, |role| role.can_connect);
-    let is_group = |name: &String| is_named(name) && !name.starts_with("pg_") && !survey.is(name, |role| role.is_exempt());
+    let is_group = |name: &String| {
+        is_named(name) && !name.starts_with("pg_") && !survey.is(name, |role| role.is_exempt())
+    };
     let users = survey.roles.iter().filter(|(name, role)| {
         if role.is_exempt() {
             return !role.is_account && owners.contains(name);
         }
         let is_covered = role.inherits && role.member_of.iter().any(is_group);
         let uses_all = is_public || USE_EVERY_DATABASE.iter().any(|one| role.member_of.contains(*one));
-        let uses = role.has_session || !role.member_of.is_disjoint(named) || uses_all && !role.is_administrator;
+        let uses =
+            role.has_session || !role.member_of.is_disjoint(named) || uses_all && !role.is_administrator;
         is_group(name) || role.can_log_in && role.can_connect && uses && !is_covered
     });
     users.map(|(name, _)| name.clone()).collect()

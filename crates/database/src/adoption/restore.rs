@@ -31,8 +31,11 @@ pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) ->
     let mut editor = Editor::open(server, incoming, &progress).await?;
     let renaming = &record.renaming;
     let wanted = |object: &Object| {
-        let adopted = record.adopted(&object.key()).filter(|_| matches!(object.kind, Kind::Database | Kind::BuiltIn))?;
-        let is_old = |role: &str| *role == renaming.former() || !record.is_sealed && found.roles.contains_key(role);
+        let adopted = record
+            .adopted(&object.key())
+            .filter(|_| matches!(object.kind, Kind::Database | Kind::BuiltIn))?;
+        let is_old =
+            |role: &str| *role == renaming.former() || !record.is_sealed && found.roles.contains_key(role);
         let of_old_logins = adopted.grants.iter().filter(|grant| {
             grant.role().is_some_and(is_old) && (object.key() != DATABASE_KEY || grant.privilege != "CONNECT")
         });

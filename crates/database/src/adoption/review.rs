@@ -67,12 +67,18 @@ pub async fn review(server: &Server, request: &Request<'_>) -> Result<Review, Er
         return Ok(review);
     };
     let mut session = server.control_of_any_owner(request.database).await?;
-    let size: Option<i64> = sqlx::query_scalar("SELECT pg_database_size(current_database())").fetch_one(&mut session).await?;
+    let size: Option<i64> =
+        sqlx::query_scalar("SELECT pg_database_size(current_database())").fetch_one(&mut session).await?;
     review.size_bytes = size.map(i64::unsigned_abs);
-    let readable = found.objects.iter().filter(|one| found.survey.is(&one.access.owner, |owner| owner.is_usable));
+    let readable =
+        found.objects.iter().filter(|one| found.survey.is(&one.access.owner, |owner| owner.is_usable));
     review.migration = history::last_migration(&mut session, &readable.cloned().collect::<Vec<_>>()).await?;
     if let Some(channel) = request.channel {
-        let renamed = found.survey.roles.keys().filter_map(|role| Some((role.clone(), found.renaming.in_policies(role)?)));
+        let renamed = found
+            .survey
+            .roles
+            .keys()
+            .filter_map(|role| Some((role.clone(), found.renaming.in_policies(role)?)));
         let renamed: BTreeMap<String, String> = renamed.collect();
         review.objects = Some(Objects::read_in(&mut session, &shadow, &channel.setup, &renamed).await?);
     }
@@ -117,7 +123,8 @@ impl Found {
     fn logins(&self) -> BTreeSet<String> {
         let is_old = |name: &String| self.renaming.is_user(name) || self.renaming.is_owner(name);
         let logins = self.survey.roles.iter().filter(|(name, role)| {
-            role.can_log_in && (is_old(name) || role.member_of.iter().any(|group| self.renaming.is_user(group)))
+            role.can_log_in
+                && (is_old(name) || role.member_of.iter().any(|group| self.renaming.is_user(group)))
         });
         logins.map(|(name, _)| name.clone()).collect()
     }
@@ -125,21 +132,32 @@ impl Found {
     fn changes(&self, request: &Request<'_>, logins: &BTreeSet<String>) -> Vec<String> {
         let (survey, renaming) = (&self.survey, &self.renaming);
         let mut changes = vec![
-            "The tenant's roles become the owners. The former owner keeps its privileges, as their member".to_owned(),
+            "The tenant's roles become the owners. The former owner keeps its privileges, as their member"
+                .to_owned(),
             "The schema _reeve is added, with a record of the applied migrations".to_owned(),
         ];
         let mapped = renaming.grantees(&renaming.applications).chain(&renaming.readers);
-        changes.extend(mapped.map(|role| format!("The grants and policies of {role} go to a tenant's role, which it joins")));
+        changes.extend(
+            mapped.map(|role| {
+                format!("The grants and policies of {role} go to a tenant's role, which it joins")
+            }),
+        );
         if survey.is_open_to_public {
-            let others = survey.roles.iter().filter(|(name, role)| role.can_log_in && !role.is_exempt() && !logins.contains(*name));
+            let others = survey
+                .roles
+                .iter()
+                .filter(|(name, role)| role.can_log_in && !role.is_exempt() && !logins.contains(*name));
             changes.push(match others.count() {
                 0 => "PUBLIC loses CONNECT".to_owned(),
                 _ => "PUBLIC loses CONNECT. Logins that have no privilege in the database can no longer connect".to_owned(),
             });
         }
-        let has = |name: &str| survey.properties.own_settings().any(|one| one.name.eq_ignore_ascii_case(name));
+        let has =
+            |name: &str| survey.properties.own_settings().any(|one| one.name.eq_ignore_ascii_case(name));
         let added = request.settings.iter().filter(|(name, _)| !has(name));
-        changes.extend(added.map(|(name, value)| format!("The channel's setting {name} = {value} applies, also to the old logins")));
+        changes.extend(added.map(|(name, value)| {
+            format!("The channel's setting {name} = {value} applies, also to the old logins")
+        }));
         changes
     }
 
@@ -155,20 +173,32 @@ impl Found {
                 warnings.push(format!("The tenant's logins do not get the settings of {name}: {names}"));
             }
         }
-        let local = survey.properties.own_settings().filter(|one| database_settings::check(&one.name, &one.value).is_err());
-        warnings.extend(local.map(|one| format!("The setting {} stays, but a move or a copy leaves it out", one.name)));
+        let local = survey
+            .properties
+            .own_settings()
+            .filter(|one| database_settings::check(&one.name, &one.value).is_err());
+        warnings.extend(
+            local.map(|one| format!("The setting {} stays, but a move or a copy leaves it out", one.name)),
+        );
         let secured = self.objects.iter().filter(|one| one.has_row_security && !one.forces_row_security);
         let secured = some(secured.map(|table| table.name.clone()));
         if !secured.is_empty() && !renaming.follows_application {
-            warnings.push(format!("Row-level security spares the former owner, but applies to the tenant's logins, on {secured}"));
+            warnings.push(format!(
+                "Row-level security spares the former owner, but applies to the tenant's logins, on {secured}"
+            ));
         }
         if let Some(channel) = request.channel {
-            let (defaults, followers) =
-                (renaming.forward_defaults(&self.objects), unlisted_applications(renaming, &self.objects, channel));
+            let (defaults, followers) = (
+                renaming.forward_defaults(&self.objects),
+                unlisted_applications(renaming, &self.objects, channel),
+            );
             let tables = self.objects.iter().filter(|one| one.kind == Kind::Table);
-            let grantees: BTreeSet<&str> = tables.flat_map(|table| &table.access.grants).filter_map(Grant::role).collect();
+            let grantees: BTreeSet<&str> =
+                tables.flat_map(|table| &table.access.grants).filter_map(Grant::role).collect();
             let left_out = grantees.into_iter().filter(|role| {
-                renaming.in_policies(role).is_none() && !followers.contains(*role) && !has_default(&defaults, role)
+                renaming.in_policies(role).is_none()
+                    && !followers.contains(*role)
+                    && !has_default(&defaults, role)
             });
             warnings.extend(left_out.map(|role| {
                 format!(

@@ -156,7 +156,9 @@ impl Setting {
         let (database, name, value) = (quoted(database), quoted(&self.name), literal(&self.value));
         let target = match &self.role {
             // A member of a role may not alter that role, but the role may change its own settings.
-            Some(role) => format!("SET LOCAL ROLE {}; ALTER ROLE CURRENT_USER IN DATABASE {database}", quoted(role)),
+            Some(role) => {
+                format!("SET LOCAL ROLE {}; ALTER ROLE CURRENT_USER IN DATABASE {database}", quoted(role))
+            }
             None => format!("ALTER DATABASE {database}"),
         };
         match self.name.as_str() {

@@ -71,7 +71,9 @@ pub async fn take_over(
     editor.change_database(wanted).await?;
     take_pending(&mut editor, &mut record, &survey).await?;
     let objects = editor.objects().await?;
-    editor.run("the default privileges", &prepare_for_migrations(&record.renaming, &objects, channel)).await?;
+    editor
+        .run("the default privileges", &prepare_for_migrations(&record.renaming, &objects, channel))
+        .await?;
 
     let mut session = migrator::open(server, &tenant.id).await?;
     let versions = finish_as_owner(&mut editor, &mut session, &tenant.id, request, channel).await;
@@ -116,7 +118,9 @@ pub async fn follow_history(
     tenant: &TenantId,
     channel: &Channel,
 ) -> Result<(), Error> {
-    if !server.is_adopted(tenant) || !Record::read(server, tenant).await?.is_some_and(|one| one.trusts_history) {
+    if !server.is_adopted(tenant)
+        || !Record::read(server, tenant).await?.is_some_and(|one| one.trusts_history)
+    {
         return Ok(());
     }
     let order = LoadDatabase { allow_gaps: true, ..LoadDatabase::default() };
@@ -131,7 +135,11 @@ pub async fn follow_history(
 }
 
 /// Refuses a database that cannot be adopted. Otherwise saves the record, before anything changes.
-async fn begin(server: &Server, tenant: &TenantId, request: &Request<'_>) -> Result<(Record, Vec<String>), Error> {
+async fn begin(
+    server: &Server,
+    tenant: &TenantId,
+    request: &Request<'_>,
+) -> Result<(Record, Vec<String>), Error> {
     let (review, found) = examine(server, tenant, request).await?;
     let Some(found) = found.filter(|_| review.obstacles.is_empty()) else {
         return Err(Error::permanent(REFUSED, review.obstacles.join(". ")));
@@ -140,7 +148,11 @@ async fn begin(server: &Server, tenant: &TenantId, request: &Request<'_>) -> Res
     let mut record = Record::new(request.database, found.renaming, found.survey.properties, defaults);
     record.is_used_by_account = record.renaming.is_owner(&server.connector().account);
     record.trusts_history = request.schema_version.is_none();
-    found.objects.iter().filter(|object| object.kind != Kind::Defaults).for_each(|object| record.begin(object));
+    found
+        .objects
+        .iter()
+        .filter(|object| object.kind != Kind::Defaults)
+        .for_each(|object| record.begin(object));
     let create = create_if_missing(&record.renaming.former(), &joined(server, "NOLOGIN"));
     server.in_one_transaction("postgres", &[create, record.statement()?]).await?;
     Ok((record, review.warnings))
@@ -155,12 +167,19 @@ pub(super) async fn survey(server: &Server, database: &str) -> Result<Survey, Er
 async fn take_pending(editor: &mut Editor<'_>, record: &mut Record, survey: &Survey) -> Result<bool, Error> {
     let objects = editor.objects().await?;
     let is_new = |object: &&Object| match object.kind {
-        Kind::Policy => {
-            object.access.grants.iter().filter_map(Grant::role).any(|role| record.renaming.in_policies(role).is_some())
+        Kind::Policy => object
+            .access
+            .grants
+            .iter()
+            .filter_map(Grant::role)
+            .any(|role| record.renaming.in_policies(role).is_some()),
+        _ => {
+            (object.is_content() || object.kind == Kind::Schema)
+                && survey.is(&object.access.owner, |one| one.is_usable)
         }
-        _ => (object.is_content() || object.kind == Kind::Schema) && survey.is(&object.access.owner, |one| one.is_usable),
     };
-    let new: Vec<&Object> = objects.iter().filter(is_new).filter(|object| !record.is_pending(object)).collect();
+    let new: Vec<&Object> =
+        objects.iter().filter(is_new).filter(|object| !record.is_pending(object)).collect();
     if !new.is_empty() {
         new.into_iter().for_each(|object| record.begin(object));
         record.save(editor.server).await?;
@@ -170,7 +189,8 @@ async fn take_pending(editor: &mut Editor<'_>, record: &mut Record, survey: &Sur
     }
     let (record, ddl) = (&*record, record.renaming.ddl());
     let wanted = |object: &Object, kinds: &[Kind]| {
-        (kinds.contains(&object.kind) && record.is_pending(object)).then(|| record.renaming.forward(object, survey))
+        (kinds.contains(&object.kind) && record.is_pending(object))
+            .then(|| record.renaming.forward(object, survey))
     };
     // A view or a routine may use others with its owner's privileges. So the new owner gets the privileges on all of
     // them first, and owns the tables first, which also spares it their row-level security.
@@ -178,7 +198,10 @@ async fn take_pending(editor: &mut Editor<'_>, record: &mut Record, survey: &Sur
     editor
         .change_each(|object| match dependents.contains(&object.kind) {
             true => record.is_pending(object).then(|| object.access.shared_with(&ddl)),
-            false => wanted(object, &[Kind::Schema, Kind::Type, Kind::Other, Kind::Table, Kind::Sequence, Kind::Policy]),
+            false => wanted(
+                object,
+                &[Kind::Schema, Kind::Type, Kind::Other, Kind::Table, Kind::Sequence, Kind::Policy],
+            ),
         })
         .await?;
     editor.change_each(|object| wanted(object, &dependents)).await?;
@@ -199,7 +222,8 @@ fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Cha
     }
     // `privileges::prepare` adds its default privileges only if the comment says that grants were stated so far.
     let keeps_defaults = renaming.follows_application && states_grants;
-    let grants = privileges::grants_name(if keeps_defaults { channel.setup.grants } else { Some(Grants::Stated) });
+    let grants =
+        privileges::grants_name(if keeps_defaults { channel.setup.grants } else { Some(Grants::Stated) });
     let options = serde_json::json!({ "grants": grants, "owner_lacks": [] });
     let mut statements = vec![
         format!("CREATE SCHEMA IF NOT EXISTS _reeve AUTHORIZATION {ddl}"),
@@ -218,7 +242,11 @@ fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Cha
 }
 
 /// The roles that the channel does not map, although they can read and write every table.
-pub(super) fn unlisted_applications(renaming: &Renaming, objects: &[Object], channel: &Channel) -> BTreeSet<String> {
+pub(super) fn unlisted_applications(
+    renaming: &Renaming,
+    objects: &[Object],
+    channel: &Channel,
+) -> BTreeSet<String> {
     let history = channel.setup.history_names().map(|(_, table)| table);
     let tables = objects.iter().filter(|one| one.kind == Kind::Table && !one.is_partition);
     let tables: Vec<&Object> = tables.filter(|table| Some(&*table.short_name) != history).collect();
@@ -231,7 +259,8 @@ pub(super) fn unlisted_applications(renaming: &Renaming, objects: &[Object], cha
 }
 
 pub(super) fn has_default(defaults: &Defaults, role: &str) -> bool {
-    let mut of_tables = defaults.iter().filter(|((kind, _), _)| kind == "TABLES").flat_map(|(_, grants)| grants);
+    let mut of_tables =
+        defaults.iter().filter(|((kind, _), _)| kind == "TABLES").flat_map(|(_, grants)| grants);
     of_tables.any(|grant| grant.role() == Some(role))
 }
 

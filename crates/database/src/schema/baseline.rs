@@ -167,7 +167,7 @@ async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec
 
 fn unknown(why: impl std::fmt::Display) -> Error {
     let message = format!(
-        "cannot tell which migrations the dump has: {why}. If it has all of the channel's migrations up to some \
+        "cannot tell which migrations the database has: {why}. If it has all of the channel's migrations up to some \
          version and no others, name that version with --schema-version"
     );
     Error::permanent("SCHEMA_UNKNOWN", message)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
 use reeve_schema::Setup;
+use sqlx::PgConnection;
 
 use crate::error::Error;
 use crate::server::Server;
@@ -36,10 +37,20 @@ struct Object {
 impl Objects {
     /// Reads a tenant's database. The query calls none of the tenant's code.
     pub async fn read(server: &Server, tenant: &TenantId, setup: &Setup) -> Result<Objects, Error> {
-        let mut session = server.control(tenant.as_str()).await?;
-        let history = setup.history_tables();
-        let rows: Vec<(String, String, String)> =
-            sqlx::query_as(OBJECTS).bind(history).fetch_all(&mut session).await?;
+        let mut session = server.control(&server.database(tenant)).await?;
+        Objects::read_in(&mut session, tenant, setup, &BTreeMap::new()).await
+    }
+
+    /// Reads the session's database as if it were the tenant's. `renamed` replaces the names of roles in policies.
+    pub(crate) async fn read_in(
+        session: &mut PgConnection,
+        tenant: &TenantId,
+        setup: &Setup,
+        renamed: &BTreeMap<String, String>,
+    ) -> Result<Objects, Error> {
+        let query =
+            sqlx::query_as(OBJECTS).bind(setup.history_tables()).bind(serde_json::json!(renamed).to_string());
+        let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
         let objects = rows.into_iter().map(|(name, parent, definition)| {
             let noise = [tenant.as_str()].into_iter().chain(NOISE);
             let definition = noise.fold(definition, |text, noise| text.replace(noise, ""));

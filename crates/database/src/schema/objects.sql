@@ -60,8 +60,10 @@ SELECT format('rule %I on %s', w.rulename, r.qualified), r.name, pg_get_ruledef(
 FROM relations r JOIN pg_rewrite w ON w.ev_class = r.oid WHERE w.rulename <> '_RETURN'
 UNION ALL
 SELECT format('policy %I on %s', p.polname, r.qualified), r.name,
-    concat(p.polcmd, p.polpermissive, ARRAY(SELECT DISTINCT unnest(p.polroles)::regrole::text ORDER BY 1),
-    pg_get_expr(p.polqual, r.oid, true), '|',
+    concat(p.polcmd, p.polpermissive,
+        ARRAY(SELECT DISTINCT coalesce($2::text::jsonb ->> pg_get_userbyid(role), role::regrole::text)
+            FROM unnest(p.polroles) AS role ORDER BY 1),
+        pg_get_expr(p.polqual, r.oid, true), '|',
         pg_get_expr(p.polwithcheck, r.oid, true))
 FROM relations r JOIN pg_policy p ON p.polrelid = r.oid WHERE p.polname <> 'reeve_all_rows'
 UNION ALL

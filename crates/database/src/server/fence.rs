@@ -10,7 +10,6 @@ use sqlx::{AssertSqlSafe, PgConnection, Row};
 use super::Server;
 use super::sharing::foreign;
 use crate::error::Error;
-use crate::identifiers::tenant_of;
 
 /// The error code that an agent returns when it does not hold the lock.
 pub const NOT_PRIMARY: &str = "NOT_PRIMARY";
@@ -54,7 +53,7 @@ impl Server {
         session: &mut PgConnection,
         database: &str,
     ) -> Result<(), Error> {
-        let is_tenants = self.is_shared() && tenant_of(database).is_some();
+        let is_tenants = self.is_shared() && self.tenant_of_database(database).is_some();
         let holds = match self.holder() {
             Holder::Lost => return Err(not_acting()),
             Holder::Unknown if !is_tenants => return Ok(()),

@@ -272,6 +272,15 @@ impl Server {
         self.open(database).await.map_err(Error::of_login)
     }
 
+    /// Like [`Server::control`], for a database that is being adopted or released, and so may not be Reeve's.
+    pub(crate) async fn control_of_any_owner(&self, database: &str) -> Result<PgConnection, Error> {
+        self.refuse_if_lost()?;
+        let opened = self.log_in(database, self.admin_settings(), &self.admin_session_name()).await;
+        let mut session = opened.map_err(Error::of_login)?;
+        self.check_session(&mut session, "postgres").await?;
+        Ok(session)
+    }
+
     pub async fn open(&self, database: &str) -> sqlx::Result<PgConnection> {
         self.open_with(database, self.admin_settings()).await
     }

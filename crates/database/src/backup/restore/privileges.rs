@@ -10,7 +10,7 @@ use super::session::attempt;
 use crate::backup::archive::Entry;
 use crate::backup::differences::Differences;
 use crate::error::Error;
-use crate::identifiers::{Ident, quoted};
+use crate::identifiers::{Ident, quoted, tenant_of};
 
 /// A grant that fails with one of these SQLSTATEs is ignored. They mean that the tenant does not own the object, or
 /// that this server lacks the role or the object.
@@ -43,7 +43,9 @@ pub(super) async fn restore(
         }
     }
     for entry in entries {
-        if plan::phase(entry) != Phase::Privileges {
+        // An adopted database also has its former owner's default privileges, which only that role can set.
+        let is_foreign = entry.kind == "DEFAULT ACL" && tenant_of(&entry.owner).is_none();
+        if plan::phase(entry) != Phase::Privileges || is_foreign {
             continue;
         }
         for sql in grants(&with_roles_of(tenant, &entry.create), keeps_reader) {
@@ -117,12 +119,14 @@ pub(super) fn grants(sql: &str, keeps_reader: bool) -> Vec<String> {
     let Ok(statements) = reeve_schema::split("the dump", sql) else {
         return vec![sql.to_owned()];
     };
+    // Only an adopted tenant has the role `…_former`. For any other tenant, a grant to that role fails and is ignored.
+    let is_kept = |role: &str| role.ends_with("_former") || keeps_reader && role.ends_with("_read");
     let statements = statements.into_iter().map(|statement| statement.sql);
     statements
         .filter(|sql| !sql.starts_with("SET ") && !sql.starts_with("RESET "))
         .filter(|sql| {
             !sql.split(|c: char| !c.is_alphanumeric() && c != '_')
-                .any(|word| Ident::is_for_logins(word) && !(keeps_reader && word.ends_with("_read")))
+                .any(|word| Ident::is_for_logins(word) && !is_kept(word))
         })
         .collect()
 }

@@ -47,6 +47,14 @@ BEGIN
                 OR (state -> 'roles' = 'true' OR state ->> 'grants' = 'automatic') AND NOT c.relrowsecurity
                     AND (SELECT relrowsecurity FROM pg_class WHERE oid = pg_partition_root(c.oid)))
         UNION ALL
+        -- In an adopted database, PUBLIC may call new functions. A read-only login must not call one that can write as
+        -- the owner, so the application and the old logins take PUBLIC's place.
+        SELECT format('GRANT EXECUTE ON ROUTINE %1$s TO %2$I, %3$I; REVOKE EXECUTE ON ROUTINE %1$s FROM PUBLIC',
+            oid::regprocedure, app || '_former', app)
+        FROM pg_proc
+        WHERE to_regrole(app || '_former') IS NOT NULL AND oid >= 16384 AND proowner = current_user::regrole AND prosecdef
+            AND provolatile = 'v' AND prorettype <> 'trigger'::regtype AND has_function_privilege('public', oid, 'EXECUTE')
+        UNION ALL
         -- Only migrations create objects.
         SELECT format('REVOKE CREATE ON SCHEMA %I FROM %s CASCADE', nspname, a.grantee::regrole)
         FROM pg_namespace, aclexplode(nspacl) AS a

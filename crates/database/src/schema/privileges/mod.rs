@@ -57,11 +57,7 @@ pub async fn prepare(
     let names_reader = !setup.roles.names_of(Role::Reader).is_empty();
     let wanted = serde_json::json!({
         "version": 1,
-        "grants": match setup.grants {
-            None => "default",
-            Some(Grants::Automatic) => "automatic",
-            Some(Grants::Stated) => "stated",
-        },
+        "grants": grants_name(setup.grants),
         "roles": !setup.roles.is_empty(),
         "reader": names_reader,
         "all_rows": setup.without_policies == Some(WithoutPolicies::Allow),
@@ -81,6 +77,15 @@ pub async fn prepare(
     // while this session waits for that lock.
     run(session, format!("SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}", grant_statements(setup)))
         .await
+}
+
+/// How the options in the database name the channel's choice of grants.
+pub(crate) fn grants_name(grants: Option<Grants>) -> &'static str {
+    match grants {
+        None => "default",
+        Some(Grants::Automatic) => "automatic",
+        Some(Grants::Stated) => "stated",
+    }
 }
 
 /// Creates the tenant's reader role, so that grants and policies can name it. Read-only logins use this role.

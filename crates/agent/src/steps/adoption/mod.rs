@@ -1,0 +1,121 @@
+//! The steps that adopt an existing database, seal it, and give it back. [`plan`] is the dry run.
+
+pub(crate) mod plan;
+
+use std::time::{Duration, SystemTime};
+
+use reeve_database::Error;
+use reeve_database::adoption::{self, Request};
+use reeve_domain::machine::operation::Goal;
+use reeve_host::failpoint::{self, Failpoint};
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order::Input;
+use reeve_proto::v1::{self, OldLogin};
+
+use super::Context;
+use super::migrate::{channel, checksum};
+use crate::external::External;
+
+const IN_USE: &str = "OLD_LOGIN_IN_USE";
+/// An old login is in use if it had a session within this time.
+const IN_USE_FOR: Duration = Duration::from_secs(300);
+
+pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
+    let Some(Input::TakeOverDatabase(order)) = context.input else {
+        return Err(without_input());
+    };
+    let (external, tenant, channel) = (external(context)?, context.tenant, channel(context).await?);
+    let request = Request {
+        database: &order.database,
+        channel: Some(&channel),
+        schema_version: order.schema_version,
+        settings: &tenant.database_settings,
+        large_objects: tenant.large_objects,
+        allowed_extensions: &context.allowed.extensions,
+    };
+    let kept =
+        adoption::take_over(context.hosting.server(), tenant, &request, &channel, context.progress).await?;
+    failpoint::at(Goal::TakeOverDatabase.as_str(), false, Failpoint::Midway).await;
+    external.admission().open(&tenant.id).await?;
+    let version = kept.versions.version();
+    let result = v1::DatabaseTakenOver {
+        schema_version: version,
+        schema_checksum: checksum(channel.versions.get(..version as usize).unwrap_or_default()),
+        later_versions: kept.versions.later(),
+        locale: kept.locale,
+        database_settings: kept.settings.into_iter().collect(),
+    };
+    let proof = Proof {
+        result: Some(v1::step_report::Result::DatabaseTakenOver(result)),
+        ..Proof::of(format!(
+            "the tenant's roles own the database's objects, at version {}",
+            channel.label(version)
+        ))
+    };
+    Ok(Outcome::Done(proof.with_warnings(&kept.warnings)))
+}
+
+/// The step `return_database`, and the undo of `take_over_database`.
+pub(super) async fn give_back(context: &Context<'_>) -> StepResult {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    external(context)?.admission().forget(tenant).await?;
+    let warnings = adoption::release(server, tenant, context.progress).await?;
+    Ok(Outcome::Done(Proof::of("the database has its former owners and grants").with_warnings(&warnings)))
+}
+
+pub(super) async fn seal(context: &Context<'_>) -> StepResult {
+    let Some(Input::SealDatabase(order)) = context.input else {
+        return Err(without_input());
+    };
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let mut in_use = external(context)?.old_logins(Some(tenant)).await?;
+    in_use.retain(is_in_use);
+    if let Some(login) = in_use.iter().find(|login| login.administrator) {
+        let why = format!(
+            "the old login {} was in use within the last five minutes, and sealing cannot refuse an administrator; \
+             give the application the tenant's own login first",
+            login.role
+        );
+        return Err(Error::permanent(IN_USE, why));
+    }
+    if let Some(login) = in_use.first().filter(|_| !order.force) {
+        let why = format!(
+            "the old login {} was in use within the last five minutes; give the application the tenant's own login \
+             first, or add --force",
+            login.role
+        );
+        return Err(Error::permanent(IN_USE, why));
+    }
+    adoption::catch_up(server, tenant, context.progress).await?;
+    let logins = adoption::seal(server, tenant).await?;
+    let administrators = logins.iter().filter(|login| login.is_administrator);
+    let warnings: Vec<String> = administrators
+        .map(|login| format!("{} is an administrator, and can still connect", login.role))
+        .chain(in_use.iter().map(|login| format!("{} was still in use", login.role)))
+        .collect();
+    Ok(Outcome::Done(Proof::of("the old logins are refused, and have no sessions").with_warnings(&warnings)))
+}
+
+/// Before a step that reads or changes all of a tenant's objects, takes over those that an old login has created.
+pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Error> {
+    match goal {
+        Goal::TakeBackup | Goal::ExportDatabase | Goal::ChangeSchema | Goal::RunCommand => {
+            adoption::catch_up(context.hosting.server(), &context.tenant.id, context.progress).await
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_in_use(login: &OldLogin) -> bool {
+    let seen = login.last_seen_time.and_then(|time| SystemTime::try_from(time).ok());
+    seen.is_some_and(|seen| seen.elapsed().unwrap_or_default() < IN_USE_FOR)
+}
+
+fn external<'a>(context: &Context<'a>) -> Result<&'a External, Error> {
+    let why = "only a database on an external server can be adopted";
+    context.hosting.external().ok_or_else(|| Error::permanent(adoption::REFUSED, why))
+}
+
+fn without_input() -> Error {
+    Error::permanent("BAD_ORDER", "the step was sent without its input")
+}

@@ -26,6 +26,7 @@ macro_rules! as_both_accounts {
 
 mod fixture;
 
+mod adoption;
 mod apply;
 mod backup;
 mod capabilities;

@@ -209,7 +209,7 @@ async fn an_unsuitable_server_is_refused_before_anything_starts() -> Result<()> 
 }
 
 /// Starts a server like one on a developer's machine. It has no TLS, and the account is a superuser.
-async fn laptop(options: Options) -> Result<Provider> {
+pub(super) async fn laptop(options: Options) -> Result<Provider> {
     let options = Options { superuser: true, without_tls: true, ..options };
     let server = Provider::start(options).await?;
     let change = format!("ALTER ROLE admin PASSWORD $text${PASSWORD}$text$");
@@ -223,19 +223,19 @@ fn verified_url(server: &Provider) -> Result<String> {
     Ok(format!("postgres://admin:{password}@127.0.0.1:{port}?sslrootcert={ca}"))
 }
 
-fn expect(output: &str, texts: &[&str]) -> Result<()> {
+pub(super) fn expect(output: &str, texts: &[&str]) -> Result<()> {
     ensure!(texts.iter().all(|text| output.contains(text)), "expected {texts:?}:\n{output}");
     Ok(())
 }
 
 /// A developer's home folder, which contains a folder of migrations.
-struct User {
+pub(super) struct User {
     home: TempDir,
     path: String,
 }
 
 impl User {
-    fn new() -> Result<User> {
+    pub(super) fn new() -> Result<User> {
         let programs = Binaries::find()?.agent.with_file_name("");
         let user = User {
             home: tempfile::tempdir()?,
@@ -264,7 +264,7 @@ impl User {
     }
 
     /// Runs a shell command that must succeed, and returns all of its output.
-    fn run(&self, script: &str) -> Result<String> {
+    pub(super) fn run(&self, script: &str) -> Result<String> {
         let ran = self.command("bash").args(["-ec", script]).output()?;
         let output = String::from_utf8([ran.stdout, ran.stderr].concat())?;
         ensure!(ran.status.success(), "{script} ended with {}:\n{output}", ran.status);
@@ -279,7 +279,7 @@ impl User {
         Ok(Dev { child: command.spawn()?, log })
     }
 
-    fn start(&self, flags: &str) -> Result<Dev> {
+    pub(super) fn start(&self, flags: &str) -> Result<Dev> {
         let mut dev = self.spawn(flags)?;
         let deadline = Instant::now() + TIMEOUT * 2;
         while !dev.output().contains(READY) {
@@ -290,7 +290,7 @@ impl User {
         Ok(dev)
     }
 
-    fn refused(&self, flags: &str, code: i32, text: &str) -> Result<String> {
+    pub(super) fn refused(&self, flags: &str, code: i32, text: &str) -> Result<String> {
         let mut dev = self.spawn(flags)?;
         let (got, output) = (dev.wait()?, dev.output());
         ensure!(
@@ -302,7 +302,7 @@ impl User {
 }
 
 /// A running `reeve dev`. Dropping this value sends SIGINT to the process.
-struct Dev {
+pub(super) struct Dev {
     child: Child,
     log: PathBuf,
 }
@@ -312,7 +312,7 @@ impl Dev {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    fn interrupt(mut self) -> Result<String> {
+    pub(super) fn interrupt(mut self) -> Result<String> {
         kill_process(Pid::from_child(&self.child), Signal::INT)?;
         let (code, output) = (self.wait()?, self.output());
         println!("{output}");
@@ -320,7 +320,7 @@ impl Dev {
         Ok(output)
     }
 
-    fn kill(mut self) -> Result<()> {
+    pub(super) fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.wait().map(drop)
     }

@@ -1,5 +1,6 @@
 //! Tenants on a PostgreSQL server that a provider runs.
 
+mod adoption;
 mod certificates;
 mod copies;
 mod dev;

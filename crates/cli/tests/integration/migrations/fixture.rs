@@ -228,6 +228,14 @@ pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
     Ok(Some(String::from_utf8(found.stdout)?.trim().to_owned()).filter(|_| found.status.success()))
 }
 
+/// Returns the folder with the Python and Node libraries that `tests/interop` pins, and installs them on first use.
+pub fn interop_libraries() -> Result<String> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/interop.sh");
+    let ran = std::process::Command::new(script).stdin(std::process::Stdio::null()).output()?;
+    ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    Ok(String::from_utf8(ran.stdout)?.trim().to_owned())
+}
+
 /// Combines the errors of several test cases into one error, so that the first failure does not hide later failures.
 pub fn all_of(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();

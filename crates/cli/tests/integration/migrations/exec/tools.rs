@@ -1,11 +1,9 @@
 //! Tests `reeve rollout exec` with Django and TypeORM. The sample projects are in `tests/interop/migrations`.
 
-use std::process::{Command, Stdio};
-
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::super::fixture::Channel;
+use super::super::fixture::{Channel, interop_libraries};
 use super::check;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -20,7 +18,7 @@ async fn django_and_typeorm_migrations_apply_to_existing_and_new_tenants() -> Re
 }
 
 async fn django(fleet: &Fleet) -> Result<()> {
-    let python = format!("{}/python/bin/python", libraries()?);
+    let python = format!("{}/python/bin/python", interop_libraries()?);
     let migrate = [python.as_str(), "-B", "-m", "django", "migrate", "--settings=settings"];
     let app = Channel::unpushed(fleet, "django").await?;
     let run = |name: &str, target: &[&str], texts: &[&str]| {
@@ -40,7 +38,7 @@ async fn django(fleet: &Fleet) -> Result<()> {
 }
 
 async fn typeorm(fleet: &Fleet) -> Result<()> {
-    let modules = format!("{}/node_modules", libraries()?);
+    let modules = format!("{}/node_modules", interop_libraries()?);
     let cli = format!("{modules}/typeorm/cli.js");
     let source = format!("{ROOT}/tests/interop/migrations/typeorm/data-source.js");
     let app = Channel::unpushed(fleet, "typeorm").await?;
@@ -74,10 +72,4 @@ async fn compare(app: &Channel<'_>, table: &str) -> Result<()> {
     app.expect_sql(&old, &amounts, "500 0").await?;
     app.expect_sql(&new, &amounts, "5 0").await?;
     app.expect(&format!("schema drift {}", app.name), 0, &[]).map(drop)
-}
-
-fn libraries() -> Result<String> {
-    let ran = Command::new(format!("{ROOT}/scripts/interop.sh")).stdin(Stdio::null()).output()?;
-    ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    Ok(String::from_utf8(ran.stdout)?.trim().to_owned())
 }

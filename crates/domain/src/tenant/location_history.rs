@@ -17,7 +17,6 @@ use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::{Executor, Goal, Operation, Status, Step, StepAssignee, Task};
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::relocation::leftovers;
-use crate::relocation::leftovers;
 use crate::values::Name;
 
 /// How long a group is assumed to keep rows after their database was dropped. The rows are still in its local WAL, and

@@ -33,10 +33,12 @@ const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activ
 
 /// Ends the old logins' sessions in an adopted database that was sealed or replaced. Run it on a replica. On the
 /// primary, the step that seals or replaces the database ends such sessions itself.
-const END_REFUSED_OLD: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
-    JOIN {databases} d ON d.oid = a.datid JOIN {adopted} o ON o.tenant = left(d.known_as, 14) \
-    WHERE (o.is_sealed OR NOT d.datallowconn) AND d.oid IN {our_databases} AND a.backend_type = 'client backend' \
-    AND a.usesysid NOT IN {our_roles} AND NOT has_database_privilege(a.usesysid, a.datid, 'CONNECT')";
+const END_REFUSED_OLD: &str = "WITH refused AS MATERIALIZED (SELECT pid, datname FROM pg_stat_activity \
+        WHERE backend_type = 'client backend' AND NOT has_database_privilege(usesysid, datid, 'CONNECT') \
+        AND datid IN {our_databases} AND usesysid NOT IN {our_roles}) \
+    SELECT pg_terminate_backend(pid) FROM refused \
+    WHERE datname IN (SELECT a.datname FROM {adopted} a WHERE a.is_sealed) \
+        OR left(datname, 14) IN (SELECT a.tenant FROM {adopted} a)";
 
 /// Connects with one of the tenant's logins, in the same way as the tenant's services.
 pub(super) async fn log_in(

@@ -15,13 +15,13 @@ use crate::identifiers;
 
 macro_rules! adopted {
     () => {
-        "(SELECT left(r.rolname, 14) AS tenant, split_part(head, chr(10), 2)::name AS datname, r.oid AS former, \
+        "(SELECT left(rolname, 14) AS tenant, split_part(head, chr(10), 2)::name AS datname, c.objoid AS former, \
             split_part(split_part(head, chr(10), 1), ' ', 4) = 'sealed' AS is_sealed, \
             split_part(split_part(head, chr(10), 1), ' ', 5) = 'account' AS is_used_by_account \
-        FROM pg_catalog.pg_roles r JOIN pg_catalog.pg_shdescription c \
-            ON c.classoid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND c.objoid = r.oid, \
+        FROM pg_catalog.pg_shdescription c, pg_catalog.pg_get_userbyid(c.objoid) AS rolname, \
             substr(c.description, 1, 120) AS head \
-        WHERE substr(r.rolname, 15) = '_former' AND starts_with(head, 'reeve adoption '))"
+        WHERE c.classoid = 'pg_catalog.pg_authid'::pg_catalog.regclass \
+            AND substr(rolname, 15) = '_former' AND starts_with(head, 'reeve adoption '))"
     };
 }
 

@@ -184,8 +184,12 @@ impl Server {
         };
         let known_as = match self.is_shared() {
             true => {
-                "(SELECT d.*, coalesce(a.tenant::name, d.datname) AS known_as FROM pg_database d \
-                 LEFT JOIN {adopted} a ON a.datname = d.datname AND d.oid IN {our_databases})"
+                // Look the names up in a map that is built once. The catalogs' statistics are often out of date, so a
+                // join would be planned as nested loops, which take seconds for a few hundred databases.
+                "(SELECT d.*, coalesce(CASE WHEN d.oid IN {our_databases} THEN (( \
+                    SELECT jsonb_object_agg(a.datname, a.tenant) FROM {adopted} a \
+                    WHERE (a.former IN {our_roles}) IS TRUE) ->> d.datname::text)::name END, d.datname) AS known_as \
+                 FROM pg_database d)"
             }
             false => "(SELECT d.*, d.datname AS known_as FROM pg_database d)",
         };

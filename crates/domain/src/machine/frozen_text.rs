@@ -14,6 +14,8 @@ pub const NOT_CHECKED: &str = "not checked: ";
 pub const ACCEPTED: &str = "accepted: ";
 /// The start of a scan's line if the tenant could not connect, so that its escape attempts were not run.
 pub const ESCAPES_NOT_CHECKED: &str = "not checked: escapes from its database";
+/// A scan's line if the tenant was adopted and is not sealed. Such a scan does not pass.
+pub const NOT_SEALED: &str = "F16: the tenant is not sealed, so its old logins can connect";
 /// Shows that a leak cut short a rotation's wait for clients. Before release 0.4, nothing else records that.
 pub const LEAKED_ROTATION: &str = "clients: leaked, nobody is waited for";
 
@@ -89,6 +91,7 @@ mod tests {
             (NOT_CHECKED, "not checked: "),
             (ACCEPTED, "accepted: "),
             (ESCAPES_NOT_CHECKED, "not checked: escapes from its database"),
+            (NOT_SEALED, "F16: the tenant is not sealed, so its old logins can connect"),
             (LEAKED_ROTATION, "clients: leaked, nobody is waited for"),
             (ORPHANED, "nobody's "),
             (ORPHANED_DATABASE, "nobody's database "),

@@ -455,9 +455,15 @@ pub(super) const CODES: &[Row] = &[
         "Correct the key that the message names in the agent's configuration.",
     ),
     (
+        "ADOPTED_DATABASE",
+        "A step would have dropped or replaced an adopted database. Only `reeve tenant delete` may drop one.",
+        "Follow the message. If the database is no longer needed, save its rows and drop it on the server.",
+    ),
+    (
         "FOREIGN_OBJECT",
-        "A database or role on the external server has one of Reeve's names, but this cluster did not create it.",
-        "Rename or drop it on the server. Reeve never changes it.",
+        "A database or role on the external server has one of Reeve's names, but this cluster did not create it. Or \
+         an adopted database has been given another owner.",
+        "Rename or drop it on the server, or restore the owner that the message names. Reeve never changes it.",
     ),
     (
         "NOT_SHARED",

@@ -209,6 +209,21 @@ mod tests {
     }
 
     #[test]
+    fn an_unsealed_tenant_does_not_pass() {
+        use reeve_client::v1;
+        use reeve_domain::machine::frozen_text::NOT_SEALED;
+
+        for (line, expected) in
+            [("checked", Verdict::Passed), (NOT_SEALED, Verdict::Failed(format!("FINDING {NOT_SEALED}")))]
+        {
+            let mut operation = v1::Operation { steps: vec![Default::default()], ..Default::default() };
+            operation.set_state(v1::operation::State::Done);
+            operation.steps[0].proof.push(line.to_owned());
+            assert_eq!(verdict_of(operation.into()).0, expected);
+        }
+    }
+
+    #[test]
     fn an_unproved_case_or_an_empty_suite_does_not_pass() {
         let passed = || suite("tenants", vec![Verdict::Passed]);
         assert!(verdict(&[passed()]).is_ok());

@@ -1,7 +1,7 @@
 //! Output for isolation findings, scans, and the time of each instance's last isolation check.
 
 use reeve_client::v1;
-use reeve_domain::machine::frozen_text::NOT_CHECKED;
+use reeve_domain::machine::frozen_text::{NOT_CHECKED, NOT_SEALED};
 use reeve_domain::tenant::isolation::Rule;
 use serde::Serialize;
 
@@ -192,7 +192,7 @@ pub struct Scan {
 
 impl From<v1::Operation> for Scan {
     fn from(operation: v1::Operation) -> Scan {
-        Scan {
+        let scan = Scan {
             stands: operation.state() == v1::operation::State::Done,
             took: took(operation.create_time, operation.end_time),
             proof: operation.steps.iter().flat_map(|step| step.proof.clone()).collect(),
@@ -201,6 +201,13 @@ impl From<v1::Operation> for Scan {
             operation: operation.id,
             reason: operation.reason,
             detail: operation.detail,
+        };
+        // The operation succeeds for an unsealed tenant, because F16 blocks nothing. The tenant is not isolated yet.
+        match scan.stands && scan.proof.iter().any(|line| line == NOT_SEALED) {
+            true => {
+                Scan { stands: false, reason: "FINDING".to_owned(), detail: NOT_SEALED.to_owned(), ..scan }
+            }
+            false => scan,
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::isolation;
 
 /// Seals a tenant. Sealing it again checks that the old logins are still refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +37,6 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         kind: Kind::Seal,
         tenant: order.tenant,
         task: Task::Seal(Seal { force: order.force }),
-        // The isolation check closes the old logins' findings at once.
         steps: vec![(Goal::SealDatabase, Executor::Primary), (Goal::Audit, Executor::Primary)],
         turn: order.turn,
     };
@@ -62,6 +62,7 @@ impl Workflow for Seal {
             && let Some(adoption) = state.adoptions.get_mut(&operation.tenant)
         {
             adoption.sealed.get_or_insert(at);
+            isolation::close_old_logins(state, at, &operation.tenant);
             state.edit_tenant(&operation.tenant, at, |_| Ok(()))?;
         }
         Ok(())

@@ -123,6 +123,19 @@ fn bars(rule: Rule, of: Option<&TenantId>, tenant: &TenantId) -> bool {
     }
 }
 
+/// Closes the tenant's findings of the rule F16. Call it once the tenant is sealed, so that reports do not name its old
+/// logins until the agent's next round.
+pub(crate) fn close_old_logins(state: &mut State, at: Stamp, tenant: &TenantId) {
+    let is_its =
+        |finding: &&Finding| finding.rule == Rule::OldLogin && finding.tenant.as_ref() == Some(tenant);
+    let open: Vec<Finding> =
+        state.findings.values().filter(is_its).filter(|one| one.is_open()).cloned().collect();
+    for finding in open {
+        let closed = Finding { closed: Some(at), modified: state.revision.next(), ..finding };
+        state.findings.insert(closed.id.clone(), closed);
+    }
+}
+
 /// The first open finding that prevents a tenant from becoming active on its current group.
 pub fn bar<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a Finding> {
     let placed = &state.tenants.get(tenant)?.placement.group;

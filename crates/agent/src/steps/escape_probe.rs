@@ -13,7 +13,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use super::Context;
 
 const FORBIDDEN: &str = "42501";
-/// Skipped for a tenant whose channel allows large objects, and in an adopted database.
+/// Skipped for a tenant whose channel allows large objects.
 const CREATE_LARGE_OBJECT: &str = "SELECT pg_catalog.lo_creat(-1)";
 const USE_PLPGSQL: &str = "DO $$ BEGIN END $$";
 /// Skipped in an adopted database that has no schema `public`.
@@ -113,7 +113,7 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
         }
         false => (IN_TRANSACTION.map(str::to_owned).into(), &STANDALONE[..]),
     };
-    if tenant.large_objects || is_adopted {
+    if tenant.large_objects {
         in_transaction.retain(|text| text != CREATE_LARGE_OBJECT);
     }
     if is_adopted && !sqlx::query_scalar::<_, bool>(HAS_PUBLIC).fetch_one(&mut *session).await? {

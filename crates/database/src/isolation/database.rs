@@ -21,8 +21,8 @@ use crate::server::{Server, Statement};
 /// An extension that is newer than the database is never skipped. Some providers make themselves the owner of every
 /// extension, even if a tenant created the extension.
 ///
-/// An adopted database keeps its former owner's default privileges and extensions, and the functions that create large
-/// objects. Until it is sealed, its old logins may also create objects, which the agent takes over later.
+/// An adopted database keeps its former owner's default privileges and extensions. Until it is sealed, its old logins
+/// may also create objects, which the agent takes over later.
 const CHECK_QUERY: &str = "
     WITH adoption AS MATERIALIZED (SELECT former, is_sealed FROM {adopted} a WHERE $3 AND tenant = $4),
     old_roles AS MATERIALIZED (
@@ -49,7 +49,6 @@ const CHECK_QUERY: &str = "
         CROSS JOIN LATERAL aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
         WHERE p.oid IN ('pg_catalog.lo_create(oid)'::regprocedure, 'pg_catalog.lo_creat(integer)'::regprocedure,
             'pg_catalog.lo_from_bytea(oid, bytea)'::regprocedure) AND a.grantee = 0
-          AND NOT EXISTS (SELECT FROM adoption)
     UNION ALL SELECT format('schema %s: CREATE to PUBLIC', n.nspname), n.nspowner, n.oid FROM pg_namespace n
         CROSS JOIN LATERAL aclexplode(n.nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
     UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole),

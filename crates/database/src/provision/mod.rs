@@ -180,9 +180,7 @@ pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) 
         database_settings::require_large_objects(server)?;
     }
     let create = format!("CREATE DATABASE {} OWNER {} TEMPLATE template0", quoted(name), server.owner_role());
-    if server.is_adopted(&tenant.id)
-        && let Some(options) = adoption::create_options(server, &tenant.id).await?
-    {
+    if let Some(options) = adoption::create_options(server, &tenant.id).await? {
         return Ok(format!("{create}{options}"));
     }
     // The sum of both logins' limits, plus a few connections for migrations and maintenance.

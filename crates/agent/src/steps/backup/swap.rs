@@ -43,14 +43,13 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     shared::refuse_foreign_database(hosting.server(), tenant).await?;
+    // This comes before the empty database below is created, because it copies from the tenant's database if it exists.
+    adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let name = hosting.server().database(tenant);
     if oid(hosting, &name).await?.is_none() {
         // The tenant's database was lost. Create an empty database in its place, which the swap renames to `keep_as`.
         // If the step runs again, the check above needs a database named `keep_as` to detect that the swap is done.
         create_empty(context).await?;
-    }
-    if hosting.server().is_adopted(tenant) {
-        adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     }
     let comment = incoming.take_comment().await?;
     // Only log a failure here. The database may be damaged, and it must still be possible to replace it.

@@ -120,3 +120,29 @@ pub(super) fn taken_over_from_wire(wire: v1::DatabaseTakenOver) -> Result<TakenO
         database_settings: wire.database_settings.into_iter().filter_map(allowed).collect(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_keeps_only_the_settings_that_a_copy_may_have() {
+        let settings = [("TimeZone", "UTC"), ("app.secret", "hunter2")];
+        let wire = v1::DatabaseTakenOver {
+            database_settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            ..Default::default()
+        };
+        let taken = taken_over_from_wire(wire).unwrap();
+        assert_eq!(Vec::from_iter(taken.database_settings), [("timezone".to_owned(), "UTC".to_owned())]);
+        assert_eq!(taken.locale, None);
+    }
+
+    #[test]
+    fn control_characters_in_an_answer_are_replaced() {
+        let answer = answer_from_wire(v1::AdoptionAnswer {
+            plans: vec![v1::AdoptionPlan { drift: vec!["table \u{1b}[2J".into()], ..Default::default() }],
+            ..Default::default()
+        });
+        assert_eq!(answer.plans[0].drift, ["table ?[2J"]);
+    }
+}

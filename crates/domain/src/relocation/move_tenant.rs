@@ -27,7 +27,7 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::stream::cdc::handover::Handover;
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, adoption};
 use crate::values::Name;
 
 /// Starts a move.
@@ -255,6 +255,7 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
 /// defaults to the tenant's current region. Of the suitable groups in that region, those without [`consequences`] come
 /// first, and then those with the fewest tenants.
 pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Result<Name, Refusal> {
+    adoption::check_movable(state, tenant)?;
     let (to, options) = (order.to.as_ref(), order.options.unwrap_or_default());
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {

@@ -35,6 +35,8 @@ pub(super) struct Start {
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
+    // Refuse already the trial, so that an upgrade does not stop halfway through its moves.
+    crate::tenant::adoption::check_movable(state, tenant)?;
     differences::check_supported(state, &order.to, order.accept_differences)?;
     let target = Executor::PrimaryOf(order.to.clone());
     let new = NewTask {

@@ -68,6 +68,7 @@ impl<'a> Rules<'a> {
             _ if tenant.status != Status::Active => format!("is {}", tenant.status.as_str()),
             Some(operation) => format!("is busy with operation {operation}"),
             None if tenant.dispute.is_some() || tenant.unready.is_some() => "is not healthy".to_owned(),
+            None if self.state.is_unsealed(tenant) => "is adopted and not sealed".to_owned(),
             None if guard::is_damaged(self.state, &tenant.id) => "has a damaged database".to_owned(),
             None => return None,
         })

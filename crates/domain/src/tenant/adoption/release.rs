@@ -68,7 +68,7 @@ impl Workflow for Release {
         } else if state.backups.get(id).is_some_and(|catalog| !catalog.kept.is_empty()) {
             format!("it has a database that a restore replaced; run `reeve restore discard {slug}` first")
         } else if let Some((stream, _)) = cdc::sinks_of(state, id).next() {
-            format!("it has the change stream {stream}; remove that first, with `reeve cdc rm`")
+            format!("it has the change stream {stream}; run `reeve cdc rm {stream}` first")
         } else {
             return Ok(());
         };

@@ -12,6 +12,7 @@ use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
 use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::relocation::online::plan::Plan;
 use reeve_domain::tenant::Delete;
+use reeve_domain::tenant::adoption::adopt::TakenOver;
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::{Actor, BackupId, Command, Operation, OperationId, Refusal, Stamp, TenantId};
 
@@ -248,6 +249,12 @@ impl TestCluster {
             })),
             (Goal::PublishChanges, Direction::Forward, Outcome::Done) => {
                 Some(StepResult::ChangesPublished(VERIFIER.into()))
+            }
+            (Goal::TakeOverDatabase, Direction::Forward, Outcome::Done) => {
+                Some(StepResult::DatabaseTakenOver(TakenOver {
+                    schema_version: LOADED_VERSION,
+                    ..TakenOver::default()
+                }))
             }
             (Goal::ReplaceServer, Direction::Forward, Outcome::Done) => {
                 Some(StepResult::ServerReplaced(Stamp(self.now)))

@@ -242,6 +242,7 @@ fn commands() -> Vec<Command> {
         crate::access::identity::commands().remove(0).1,
         crate::access::logins::commands().remove(0).1,
         crate::tenant::maintenance::commands().remove(0).1,
+        crate::tenant::adoption::commands().remove(0).1,
         Command::PushSchema(Push {
             versions: vec![Migration {
                 down_file: Some(file("d")),
@@ -438,6 +439,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::access::identity::commands().into_iter().skip(1));
     grown.extend(crate::access::logins::commands().into_iter().skip(1));
     grown.extend(crate::tenant::maintenance::commands().into_iter().skip(1));
+    grown.extend(crate::tenant::adoption::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportMember(mut order) => {
             order.facts.replication = true;

@@ -64,6 +64,7 @@ pub fn entries() -> Vec<Entry> {
     }
     crate::cluster::keys::add_to_log(&mut world);
     crate::group::reverted::add_to_log(&mut world);
+    crate::tenant::adoption::add_to_log(&mut world);
     for (number, entry) in world.log.iter_mut().enumerate() {
         entry.request.get_or_insert_with(|| Key {
             id: RequestId::parse(&format!("e-{number}")).unwrap(),

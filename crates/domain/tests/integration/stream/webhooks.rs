@@ -87,7 +87,7 @@ fn say(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
     world.say(Command::Webhook(order)).outcome.map(drop)
 }
 
-fn subscribed(mut world: TestCluster) -> TestCluster {
+pub fn subscribed(mut world: TestCluster) -> TestCluster {
     say(&mut world, hosts(&["billing.example.com"], &[])).unwrap();
     say(&mut world, create("billing")).unwrap();
     world
@@ -98,7 +98,7 @@ fn hook(world: &TestCluster) -> &Webhook {
 }
 
 /// Returns one line for each event since the last call. A line has the event's type, its slug or group, and its cause.
-fn news(world: &TestCluster, seen: &mut u64) -> Vec<String> {
+pub fn news(world: &TestCluster, seen: &mut u64) -> Vec<String> {
     let log = &world.state.webhooks.log;
     let line = |event: &Event| {
         let subject = event.data.slug.as_ref().map_or(event.subject(), |slug| slug.as_str());

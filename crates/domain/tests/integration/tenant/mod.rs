@@ -1,5 +1,6 @@
 //! Tests of tenants: claims, counts, locales, passwords, isolation, maintenance and erasure.
 
+pub mod adoption;
 pub mod claims;
 pub mod counts;
 pub mod erase;

@@ -1,5 +1,6 @@
 //! Tests of the services other than the resolver.
 
+pub(super) mod adoption;
 pub(super) mod agent_findings;
 pub(super) mod agent_records;
 pub(super) mod backup;

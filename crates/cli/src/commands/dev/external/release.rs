@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use reeve_database::cdc::{objects, slots};
+use reeve_database::cdc::slots;
 use reeve_database::progress::Progress;
 use reeve_database::server::connector::{Connector, Programs, Transport};
 use reeve_database::{Server, adoption};
@@ -66,11 +66,10 @@ async fn log_in_and_release(user: &UserServer, cluster_id: &str, adopted: &[(Str
     server.load_adopted().await?;
     // The slot of a change stream would stay in its database, and retain WAL for ever.
     slots::drop_all(&server, None).await.context("dropping the slots of change streams")?;
-    let streamed = objects::installed(&server).await?;
     let mut failed = Vec::new();
     for (tenant, name) in adopted {
         let (tenant, name) = (TenantId::parse(tenant)?, printable(name));
-        match release(&server, &tenant, &name, streamed.contains(&tenant)).await {
+        match release(&server, &tenant, &name).await {
             Ok(warnings) => {
                 say!("released {name}: it has its former owners again, and keeps its rows");
                 for warning in warnings {
@@ -86,10 +85,7 @@ async fn log_in_and_release(user: &UserServer, cluster_id: &str, adopted: &[(Str
     Ok(())
 }
 
-async fn release(server: &Server, tenant: &TenantId, name: &str, is_streamed: bool) -> Result<Vec<String>> {
-    if is_streamed {
-        objects::uninstall(server, tenant).await?;
-    }
+async fn release(server: &Server, tenant: &TenantId, name: &str) -> Result<Vec<String>> {
     let progress = Progress::default();
     let mut releasing = pin!(adoption::release(server, tenant, &progress));
     loop {

@@ -65,7 +65,7 @@ impl Targets {
         let channel = tenant.schema.as_ref().map(|schema| &schema.channel);
         let group = tenant.placement.as_ref().map(|placement| &placement.group);
         tenant.adoption.is_some()
-            && matches!(tenant.state(), State::Provisioning | State::Active | State::Suspended)
+            && !matches!(tenant.state(), State::Deleting | State::Deleted)
             && self.channel.as_ref().is_none_or(|wanted| channel == Some(wanted))
             && self.group.as_ref().is_none_or(|wanted| group == Some(wanted))
     }

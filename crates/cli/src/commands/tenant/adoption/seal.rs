@@ -61,6 +61,10 @@ pub async fn run(args: Seal, session: &Session) -> Result<(), Failure> {
         }));
         rows.push(row);
     }
+    for row in rows.iter_mut().filter(|row| row.result == Outcome::Ready && !args.trial.dry_run) {
+        // The operation gives the same warnings, for the time at which it seals.
+        row.warnings.clear();
+    }
     let sent = batch::run(session, &mut rows, WORDS, args.trial.dry_run).await;
     sent.and(report::conclude(session, &rows, logins_page(&rows), WORDS, args.trial.dry_run))
 }
@@ -77,10 +81,10 @@ fn check(row: &mut Row, logins: Result<Vec<OldLogin>, String>, force: bool) {
     row.warnings.extend(logins.iter().filter_map(OldLogin::cannot_be_refused));
     for login in logins.iter().filter(|login| login.in_use) {
         let in_use = format!("the old login {} was in use in the last five minutes", login.role);
-        if force {
-            row.warnings.push(in_use);
-        } else if login.administrator {
+        if login.administrator {
             row.refuse(format!("{in_use}; move its clients to the tenant's login"));
+        } else if force {
+            row.warnings.push(in_use);
         } else {
             row.refuse(format!("{in_use}; move its clients to the tenant's login, or add --force"));
         }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use reeve_domain::TenantId;
 
 use crate::error::Error;
+use crate::server::adopted;
 use crate::server::{Server, Statement};
-use crate::shared;
 
 /// Returns two booleans: whether all of the tenant's roles can connect, and whether at least one role can. Both are
 /// null if the database or the roles do not exist.
@@ -42,7 +42,7 @@ async fn grant_or_revoke(server: &Server, tenant: &TenantId, is_open: bool) -> R
         return Ok(false);
     }
     if is_open {
-        shared::refuse_foreign_database(server, tenant).await?;
+        adopted::refuse_foreign_database(server, tenant).await?;
     }
     let statements = [lock(tenant), change(tenant, &oid_of(server, tenant), &is_open.to_string())];
     server.execute_ending_blockers("postgres", &statements).await?;

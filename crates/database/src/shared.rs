@@ -1,6 +1,6 @@
 //! Claims an external server for one group of a cluster, and lists the cluster's tenants there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 
@@ -23,14 +23,6 @@ const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
     UNION ALL SELECT 'database ' || datname FROM pg_database WHERE datname = $1 AND oid NOT IN {our_databases}";
 const TENANTS: &str = "SELECT datname::text FROM pg_database WHERE oid IN {our_databases} \
     UNION SELECT rolname::text FROM pg_roles WHERE oid IN {our_roles}";
-const ADOPTIONS: &str = "SELECT tenant, is_sealed FROM {adopted} a WHERE former IN {our_roles}";
-
-/// Whether an adopted database still admits the logins that it had before the adoption.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Adoption {
-    Unsealed,
-    Sealed,
-}
 
 /// Creates the cluster's control roles and its canary database. Safe to repeat, and needs no lock.
 pub async fn claim(server: &Server) -> Result<(), Error> {
@@ -81,45 +73,6 @@ pub async fn tenants(server: &Server) -> Result<BTreeSet<TenantId>, Error> {
     let shadow = server.shadow_id();
     let ids = names.iter().filter_map(|name| TenantId::parse(name).ok());
     Ok(ids.filter(|id| *id != shadow).collect())
-}
-
-/// This cluster's adopted tenants, according to the records on the server.
-pub async fn adoptions(server: &Server) -> Result<BTreeMap<TenantId, Adoption>, Error> {
-    if !server.has_adopted() {
-        return Ok(BTreeMap::new());
-    }
-    let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ADOPTIONS)).fetch_all(server).await?;
-    let parse = |(id, is_sealed): (String, bool)| {
-        let adoption = if is_sealed { Adoption::Sealed } else { Adoption::Unsealed };
-        Some((TenantId::parse(&id).ok()?, adoption))
-    };
-    Ok(rows.into_iter().filter_map(parse).collect())
-}
-
-/// Whether the tenant's database was adopted, and still admits its old logins.
-pub async fn is_unsealed(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
-    Ok(server.is_adopted(tenant) && adoptions(server).await?.get(tenant) == Some(&Adoption::Unsealed))
-}
-
-/// Fails if the tenant was adopted, and the database of that name does not belong to this cluster. Call it before a
-/// statement that changes the tenant's database. Names that begin with a tenant's id are checked in every script, but
-/// an adopted name can be any text.
-pub async fn refuse_foreign_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    if !server.is_adopted(tenant) {
-        return Ok(());
-    }
-    let query = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND oid NOT IN {our_databases})";
-    let database = server.database(tenant);
-    let is_foreign: bool = sqlx::query_scalar(server.fill(query)).bind(&database).fetch_one(server).await?;
-    if is_foreign {
-        let owner = server.owner_role();
-        let why = format!(
-            "Reeve does not change database {database}, because {owner} does not own it; if it is this tenant's \
-             database, make {owner} its owner again"
-        );
-        return Err(Error::permanent(FOREIGN, why));
-    }
-    Ok(())
 }
 
 async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {

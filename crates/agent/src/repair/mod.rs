@@ -19,7 +19,8 @@ use reeve_database::isolation::{AllowedObjects, trusted_roles};
 use reeve_database::provision::tenant_roles::acts_as_owner;
 use reeve_database::provision::{CANARY, database_settings};
 use reeve_database::roles::log_every_statement;
-use reeve_database::{Error, Server, Statement, marks, shared};
+use reeve_database::server::adopted;
+use reeve_database::{Error, Server, Statement, marks};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::Rule;
 
@@ -144,7 +145,7 @@ pub async fn tenant(
     if !is_ours(hosting.server(), tenant).await? {
         return Ok(false);
     }
-    let is_unsealed = shared::is_unsealed(hosting.server(), tenant).await?;
+    let is_unsealed = adopted::is_unsealed(hosting.server(), tenant).await?;
     let mut changed = false;
     if rules.contains(&Rule::Grant) && !is_unsealed {
         changed |= privileges::of_tenant(hosting, allowed, tenant).await?;

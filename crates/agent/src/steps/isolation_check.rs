@@ -1,6 +1,7 @@
 //! The step `audit`: runs the isolation checks for one tenant and fails on any finding that blocks it.
 
-use reeve_database::{Error, shared};
+use reeve_database::Error;
+use reeve_database::server::adopted;
 use reeve_domain::machine::frozen_text::{NOT_CHECKED, NOT_SEALED};
 use reeve_domain::tenant::isolation::Rule;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -13,7 +14,7 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
     let found = rules::check_tenant(context.hosting, context.allowed, &context.tenant.id).await?;
     let Some(first) = found.first() else {
         let mut proof = proof(context);
-        if shared::is_unsealed(context.hosting.server(), &context.tenant.id).await? {
+        if adopted::is_unsealed(context.hosting.server(), &context.tenant.id).await? {
             proof.lines.push(NOT_SEALED.to_owned());
         }
         return Ok(Outcome::Done(proof));

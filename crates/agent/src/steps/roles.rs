@@ -1,7 +1,8 @@
 //! Creates and drops the tenant's roles, and records which of them may log in.
 
+use reeve_database::Error;
 use reeve_database::provision::{self, slugs, tenant_roles};
-use reeve_database::{Error, shared};
+use reeve_database::server::adopted;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
@@ -106,7 +107,7 @@ pub(crate) async fn recreate_if_lost(
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     // Only the record on the server tells an agent the adopted name, so a database without it would be lost again.
     let restores = !undo && matches!(goal, Goal::LoadDatabase | Goal::SwapDatabase);
-    if restores && server.is_adopted(tenant) && !shared::adoptions(server).await?.contains_key(tenant) {
+    if restores && server.is_adopted(tenant) && !adopted::adoptions(server).await?.contains_key(tenant) {
         let why = "the server has lost the record of this tenant's adoption; if the database still exists, release \
                    the tenant and adopt it again; otherwise restore the backup as a new tenant";
         return Err(Error::permanent("TENANT_LOST", why));

@@ -12,6 +12,7 @@ use sqlx::PgConnection;
 use zeroize::Zeroizing;
 
 use super::bad_order;
+use crate::adoption;
 use crate::cdc::slots;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, ours, quoted};
@@ -71,7 +72,7 @@ impl<'a> SideDatabase<'a> {
     pub async fn create_placeholder(server: &Server, spec: &TenantSpec) -> Result<(), Error> {
         let temporary = format!("{}_new_{:016}", spec.id, 0);
         provision::drop_by_name(server, &temporary).await?;
-        let create = provision::create_statement(server, spec, &temporary).await?;
+        let create = create_statement(server, spec, &temporary).await?;
         server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
         let mut statements = provision::grants_on(server, &temporary, &spec.id);
         statements.extend([
@@ -100,7 +101,7 @@ impl<'a> SideDatabase<'a> {
     pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());
-        let create = provision::create_statement(self.server, spec, self.name).await?;
+        let create = create_statement(self.server, spec, self.name).await?;
         self.server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
         let mut statements = provision::grants_on(self.server, self.name, self.tenant);
         statements.push(format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
@@ -209,6 +210,14 @@ impl Loader<'_> {
             sqlx::raw_sql(ours(become_group)).execute(&mut session).await?;
         }
         Ok(session)
+    }
+}
+
+/// `CREATE DATABASE` for a side database. An adopted tenant keeps its original's locale and connection limit.
+async fn create_statement(server: &Server, spec: &TenantSpec, name: &str) -> Result<Statement, Error> {
+    match adoption::create_options(server, &spec.id).await? {
+        Some(options) => Ok(provision::create_with(server, name, &options)),
+        None => provision::create_statement(server, spec, name).await,
     }
 }
 

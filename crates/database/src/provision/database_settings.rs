@@ -12,9 +12,9 @@ use reeve_domain::tenant::database_settings::DatabaseSettings;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::server::adopted;
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
-use crate::shared;
 use crate::tenant::TenantSpec;
 
 /// The setting that turns off privilege checks on large objects.
@@ -171,7 +171,7 @@ async fn add_missing(
     database: &str,
     settings: &DatabaseSettings,
 ) -> Result<Vec<Statement>, Error> {
-    shared::refuse_foreign_database(server, tenant).await?;
+    adopted::refuse_foreign_database(server, tenant).await?;
     let current = read(server, CURRENT, database).await?;
     let listed = read(server, LISTED, tenant.as_str()).await?;
     let (mut statements, mut unlisted) = (Vec::new(), Vec::new());

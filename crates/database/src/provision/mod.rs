@@ -11,11 +11,12 @@ use reeve_domain::TenantId;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::roles;
+use crate::server::adopted;
 use crate::server::capabilities::Capability;
 pub use crate::server::sharing::CANARY;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
-use crate::{adoption, roles, shared};
 
 /// The comment that marks a database as completely set up.
 pub const READY: &str = "reeve database, closed to all but its tenant";
@@ -126,7 +127,7 @@ pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Err
 
 /// Like [`drop_database`], but also drops an adopted database. Only a tenant's deletion may call this.
 pub async fn drop_even_if_adopted(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    shared::refuse_foreign_database(server, tenant).await?;
+    adopted::refuse_foreign_database(server, tenant).await?;
     drop_and_verify(server, tenant, &server.database(tenant)).await
 }
 
@@ -174,19 +175,20 @@ pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), 
     })
 }
 
-/// `CREATE DATABASE` with the tenant's locale and connection limit. An adopted tenant keeps those of its original.
+/// `CREATE DATABASE` with the tenant's locale and connection limit.
 pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) -> Result<Statement, Error> {
     if tenant.large_objects {
         database_settings::require_large_objects(server)?;
     }
-    let create = format!("CREATE DATABASE {} OWNER {} TEMPLATE template0", quoted(name), server.owner_role());
-    if let Some(options) = adoption::create_options(server, &tenant.id).await? {
-        return Ok(format!("{create}{options}"));
-    }
     // The sum of both logins' limits, plus a few connections for migrations and maintenance.
     let limit = tenant.connection_limit * 2 + 5;
     let locale = locale::options(server, &tenant.locale).await?;
-    Ok(format!("{create} ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}"))
+    Ok(create_with(server, name, &format!(" ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}")))
+}
+
+/// `CREATE DATABASE` for a database of this cluster. `options` begins with a space.
+pub(crate) fn create_with(server: &Server, name: &str, options: &str) -> Statement {
+    format!("CREATE DATABASE {} OWNER {} TEMPLATE template0{options}", quoted(name), server.owner_role())
 }
 
 /// The privileges on the tenant's database itself, on a server that is not shared.

@@ -5,11 +5,12 @@
 //! password. So only the process that most recently called [`admit`] can log in.
 
 use super::{create_if_missing, joined};
+use crate::admission;
 use crate::error::Error;
 use crate::identifiers::{Ident, literal, quoted};
 use crate::server::Server;
+use crate::server::adopted;
 use crate::server::capabilities::Capability;
-use crate::{admission, shared};
 
 /// Makes the dump login a member of the tenant's roles. These roles include the tenant's logins, because a large
 /// object belongs to the login that created it.
@@ -25,7 +26,7 @@ pub(super) async fn admit(server: &Server, database: &str) -> Result<(), Error> 
     else {
         return Err(Error::permanent("BAD_ORDER", format!("{database} is not a tenant's database")));
     };
-    shared::refuse_foreign_database(server, &tenant).await?;
+    adopted::refuse_foreign_database(server, &tenant).await?;
     let role = Ident::dump(&tenant);
     let name = role.quoted();
     let password = literal(&server.quick_password_value(&password));

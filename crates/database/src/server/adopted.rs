@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use reeve_domain::TenantId;
 
 use super::Server;
+use super::sharing::FOREIGN;
 use crate::error::Error;
 use crate::identifiers;
 
@@ -41,6 +42,15 @@ pub const THIS_TENANT: &str = concat!(
 /// Replaces `{this_tenant}` in `sql` with [`THIS_TENANT`], for a caller that has a session but no [`Server`].
 pub(crate) fn with_this_tenant(sql: &str) -> String {
     sql.replace("{this_tenant}", THIS_TENANT)
+}
+
+const ADOPTIONS: &str = "SELECT tenant, is_sealed FROM {adopted} a WHERE former IN {our_roles}";
+
+/// Whether an adopted database still admits the logins that it had before the adoption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Adoption {
+    Unsealed,
+    Sealed,
 }
 
 /// The names of this cluster's adopted databases. All clones of a [`Server`] share them.
@@ -115,4 +125,43 @@ impl Server {
             }
         }
     }
+}
+
+/// This cluster's adopted tenants, according to the records on the server.
+pub async fn adoptions(server: &Server) -> Result<BTreeMap<TenantId, Adoption>, Error> {
+    if !server.has_adopted() {
+        return Ok(BTreeMap::new());
+    }
+    let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ADOPTIONS)).fetch_all(server).await?;
+    let parse = |(id, is_sealed): (String, bool)| {
+        let adoption = if is_sealed { Adoption::Sealed } else { Adoption::Unsealed };
+        Some((TenantId::parse(&id).ok()?, adoption))
+    };
+    Ok(rows.into_iter().filter_map(parse).collect())
+}
+
+/// Whether the tenant's database was adopted, and still admits its old logins.
+pub async fn is_unsealed(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    Ok(server.is_adopted(tenant) && adoptions(server).await?.get(tenant) == Some(&Adoption::Unsealed))
+}
+
+/// Fails if the tenant was adopted, and the database of that name does not belong to this cluster. Call it before a
+/// statement that changes the tenant's database. Names that begin with a tenant's id are checked in every script, but
+/// an adopted name can be any text.
+pub async fn refuse_foreign_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    if !server.is_adopted(tenant) {
+        return Ok(());
+    }
+    let query = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND oid NOT IN {our_databases})";
+    let database = server.database(tenant);
+    let is_foreign: bool = sqlx::query_scalar(server.fill(query)).bind(&database).fetch_one(server).await?;
+    if is_foreign {
+        let owner = server.owner_role();
+        let why = format!(
+            "Reeve does not change database {database}, because {owner} does not own it; if it is this tenant's \
+             database, make {owner} its owner again"
+        );
+        return Err(Error::permanent(FOREIGN, why));
+    }
+    Ok(())
 }

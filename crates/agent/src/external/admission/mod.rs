@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
-use reeve_database::shared::{self, Adoption};
+use reeve_database::server::adopted::{self, Adoption};
 use reeve_database::{Error, Server, admission, adoption};
 use reeve_domain::TenantId;
 use reeve_host::Mode;
@@ -155,7 +155,7 @@ impl Admission {
 
     async fn read_adoptions(&self) -> Result<(), Error> {
         self.server.load_adopted().await?;
-        let adoptions = shared::adoptions(&self.server).await?;
+        let adoptions = adopted::adoptions(&self.server).await?;
         *self.adoptions.lock() = adoptions;
         Ok(())
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::closing;
-use reeve_database::{Error, adoption, shared};
+use reeve_database::server::adopted;
+use reeve_database::{Error, adoption};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
@@ -42,7 +43,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
             format!("database {} is gone or incomplete on this server; restore a backup", incoming.name());
         return Err(Error::permanent("SWAP_FAILED", why));
     }
-    shared::refuse_foreign_database(hosting.server(), tenant).await?;
+    adopted::refuse_foreign_database(hosting.server(), tenant).await?;
     // This comes before the empty database below is created, because it copies from the tenant's database if it exists.
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let name = hosting.server().database(tenant);

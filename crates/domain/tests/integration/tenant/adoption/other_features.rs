@@ -150,9 +150,9 @@ fn isolation_never_passes_until_the_tenant_is_sealed() {
     let subject = format!("database {DATABASE}: the old login app can connect");
     let found =
         ObservedFinding { rule: Rule::OldLogin, tenant: Some(tenant(1)), subject, detail: String::new() };
-    let mut reported = world.clone();
-    reported.find("rds-1", vec![found]).unwrap().outcome.unwrap();
-    expect(&reported, "isolation", Failed, "the old login app");
+    world.find("rds-1", vec![found]).unwrap().outcome.unwrap();
+    expect(&world, "isolation", Failed, "the old login app");
+    // Sealing closes the finding, without another report from the agent.
     seal(&mut world);
     expect(&world, "isolation", NotChecked, "");
 }

@@ -48,7 +48,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 
 /// One line for each object that differs from what the channel's files build. `found` is awaited last, because building
 /// the shadow database can take minutes. The caller must hold the lock on the shadow database.
-pub(super) async fn differences(
+pub(crate) async fn differences(
     context: &Context<'_>,
     channel: &Channel,
     order: &v1::CheckDrift,

@@ -14,7 +14,7 @@ pub(crate) mod backup;
 mod change_schema;
 mod database;
 mod deletion_marker;
-mod drift;
+pub(crate) mod drift;
 mod erase;
 mod escape_probe;
 mod hba;

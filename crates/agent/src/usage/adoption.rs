@@ -8,9 +8,9 @@ use reeve_domain::TenantId;
 use reeve_proto::v1::{AdoptionAnswer, AdoptionQuestion, MemberActivity, ServerDatabase};
 use tokio::sync::watch;
 
+use super::adoption_plan::plan;
 use super::checks::Checks;
 use crate::executor::StepExecutor;
-use crate::steps::adoption::plan::plan;
 
 /// How many databases one check reads at once.
 const SESSIONS_MAX: usize = 2;

@@ -10,6 +10,7 @@
 
 mod activity;
 mod adoption;
+mod adoption_plan;
 mod advice;
 mod checks;
 mod errors;

@@ -1,7 +1,7 @@
 -- One JSON object for everything in the database that has an owner, grants or a policy's roles. Members of extensions
 -- and Reeve's own objects are left out. $1: also list the built-in objects whose privileges Reeve revokes.
 WITH schemas AS (
-    SELECT * FROM pg_namespace
+    SELECT tableoid, * FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
 ), owned (kind, class, id, schema, owner, acl) AS (
     SELECT 'schema', tableoid, oid, oid, nspowner, coalesce(nspacl, acldefault('n', nspowner)) FROM schemas

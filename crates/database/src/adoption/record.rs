@@ -26,6 +26,9 @@ const START: &str = "reeve adoption 1 ";
 const READ: &str =
     "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles}";
 
+/// [`Defaults`] as a list, because a key in JSON must be text.
+type DefaultsList = Vec<((String, String), Vec<Grant>)>;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub database: String,
@@ -37,9 +40,9 @@ pub(super) struct Record {
     /// As they were before the adoption.
     pub properties: Properties,
     /// The default privileges of the former owner, before the adoption.
-    pub defaults: Vec<((String, String), Vec<Grant>)>,
+    pub defaults: DefaultsList,
     /// Those of the tenant's owner role, right after the adoption. `None` until the adoption has finished.
-    pub adopted_defaults: Option<Vec<((String, String), Vec<Grant>)>>,
+    pub adopted_defaults: Option<DefaultsList>,
     /// Each distinct combination of an owner and grants. Most objects share one.
     accesses: Vec<Access>,
     /// By `Object::key`: the indexes into `accesses` before and right after the adoption. The second is `None` while

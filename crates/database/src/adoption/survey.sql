@@ -6,7 +6,7 @@ WITH RECURSIVE others AS (
     WHERE member IN (SELECT oid FROM others WHERE rolname <> session_user) AND roleid IN (SELECT oid FROM others)
     UNION SELECT m.member, a.roleid FROM memberships m JOIN pg_auth_members a ON a.member = m.role
     WHERE a.roleid IN (SELECT oid FROM others) AND pg_get_userbyid(m.role) <> session_user
-), settings (role, name, value) AS (
+), settings (role, name, value, setdatabase) AS (
     SELECT s.setrole, split_part(one, '=', 1), substr(one, strpos(one, '=') + 1), s.setdatabase
     FROM pg_db_role_setting s, unnest(s.setconfig) AS one
 )

@@ -80,7 +80,7 @@ enum Verb {
     #[command(after_help = "Examples:\n  reeve tenant unhold cho-ray --reason 'case closed'")]
     Unhold(delete::hold::Hold),
     Export(export::Export),
-    Import(import::Import),
+    Import(Box<import::Import>),
     Adopt(adoption::adopt::Adopt),
     Seal(adoption::seal::Seal),
     Release(adoption::release::Release),

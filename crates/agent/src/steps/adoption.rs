@@ -1,6 +1,4 @@
-//! The steps that adopt an existing database, seal it, and give it back. [`plan`] is the dry run.
-
-pub(crate) mod plan;
+//! The steps that adopt an existing database, seal it, and give it back.
 
 use std::time::{Duration, SystemTime};
 

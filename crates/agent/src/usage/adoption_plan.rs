@@ -19,7 +19,7 @@ const DRIFT_SHOWN_MAX: usize = 10;
 const LOGINS_MAX: usize = 50;
 
 /// What adopting one of the question's databases would do. A failure is shown as an obstacle.
-pub(crate) async fn plan(
+pub(super) async fn plan(
     executor: &StepExecutor,
     question: &AdoptionQuestion,
     database: &str,
@@ -106,7 +106,6 @@ async fn compare(
         later_versions: versions.later(),
         // The channel has only the newest text of each repeatable file.
         skip_repeatables: (versions.version() as usize) < channel.versions.len(),
-        ..Default::default()
     };
     drift::differences(context, channel, &order, async { Ok(objects) }).await
 }

@@ -59,15 +59,22 @@ impl<'a> Editor<'a> {
         let mut rounds = 0;
         loop {
             let objects = self.objects().await?;
-            let (mut first, mut busy) = (None, None);
+            let (mut first, mut busy, mut changes_tables) = (None, None, false);
             for object in &objects {
-                let Some(access) = wanted(object) else { continue };
+                let Some(mut access) = wanted(object) else { continue };
+                if object.follows_table && object.access.owner != access.owner {
+                    // The sequence gets its owner from its table. The tables come first in the list.
+                    match (busy, changes_tables) {
+                        (Some(_), _) => continue,
+                        (None, true) => {}
+                        (None, false) => access = Access::new(&object.access.owner, access.grants),
+                    }
+                }
                 let statements = object.statements(&access);
-                // While a table is busy, its sequence keeps the old owner, for which these grants are not meant.
-                let waits = object.follows_table && object.access.owner != access.owner && busy.is_some();
-                if statements.is_empty() || waits {
+                if statements.is_empty() {
                     continue;
                 }
+                changes_tables |= object.kind == Kind::Table;
                 first.get_or_insert(object);
                 let lock = (object.keyword == "TABLE" && object.access.owner != access.owner)
                     .then_some(&*object.name);

@@ -154,9 +154,13 @@ fn former_access(object: &Object, record: &Record, survey: &Survey) -> Option<Ac
         (None, _) if renaming.is_tenants(&now.owner) => {
             (renaming.owner(), renaming.backward(object.kind, &now.grants))
         }
-        // An old login has created the object. `roles::disown` removes its grants to the tenant's roles.
-        (None, _) if object.kind != Kind::Policy => return None,
-        (None, _) => ("", renaming.backward(object.kind, &now.grants)),
+        (None, _)
+            if object.kind == Kind::Policy
+                || object.is_content() && survey.is(&now.owner, |one| one.is_usable) =>
+        {
+            (&*now.owner, renaming.backward(object.kind, &now.grants))
+        }
+        (None, _) => return None,
     };
     let exists = |role: &str| survey.roles.contains_key(role);
     let owner = if owner.is_empty() || exists(owner) { owner } else { renaming.owner() };

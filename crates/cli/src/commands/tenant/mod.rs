@@ -129,7 +129,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Hold(args) => delete::hold::run(args, true, session).await,
         Verb::Unhold(args) => delete::hold::run(args, false, session).await,
         Verb::Export(args) => export::run(args, session).await,
-        Verb::Import(args) => import::run(args, session).await,
+        Verb::Import(args) => import::run(*args, session).await,
         Verb::Adopt(args) => adoption::adopt::run(args, session).await,
         Verb::Seal(args) => adoption::seal::run(args, session).await,
         Verb::Release(args) => adoption::release::run(args, session).await,

@@ -96,6 +96,10 @@ fn of_tenant<'a>(
         Kind::Offboard => matches!(step(Goal::CloseDoors), Some(StepState::Waiting | StepState::Undoing)),
         _ => true,
     };
+    // A deletion changes the tenant's status, and restores it only after its undo has brought the rules back.
+    if let Some(Task::Delete(deletion)) = operation.task.as_deref() {
+        admission.blocked |= deletion.status == Some(Status::Suspended);
+    }
     if let Some(DesiredChange::Allowlist(wanted)) = &operation.wanted
         && step(Goal::ChangeDoors) == Some(StepState::Open)
     {

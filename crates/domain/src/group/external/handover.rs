@@ -116,7 +116,7 @@ fn find_obstacle(
 }
 
 /// Names the setting in which two agents differ. State holds only a hash of the spare agent's certificates and
-/// verification mode together, so the mode can be told apart only if the certificates are the same.
+/// verification mode together, so the mode can be distinguished only if the certificates are the same.
 fn trust_difference(external: &ExternalGroup, acting: &Name, spare: &Name) -> String {
     let other_mode = external.ca.as_ref().and_then(|ca| {
         let (pem, spares, actings) = match ca.pem.strip_suffix(CA_ONLY_LINE) {

@@ -77,3 +77,22 @@ fn the_admission_version_changes_exactly_when_the_admission_changes_with_or_with
     }
     assert!(changes >= 5, "the log changes admissions only {changes} times");
 }
+
+#[test]
+fn a_suspended_tenant_stays_blocked_while_its_deletion_is_undone() {
+    use reeve_domain::machine::operation::Goal;
+
+    let mut world = crate::backup::fixture::cluster();
+    let tenant = crate::backup::fixture::tenant(1);
+    world.say(Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() }).outcome.unwrap();
+    let deletion = world.start_delete(1, false).unwrap();
+    world.run_until(&deletion, Goal::TakeBackup);
+    world.cancel(&deletion).outcome.unwrap();
+    let mut blocked = Vec::new();
+    while let Some(report) = world.step_report(&deletion, Outcome::Done) {
+        let own = admission::tenants(&world.state, &name("vn-1")).find(|one| *one.tenant == tenant);
+        blocked.extend(own.map(|one| one.blocked));
+        world.say_report(report).outcome.unwrap();
+    }
+    assert_eq!(blocked, [true]);
+}

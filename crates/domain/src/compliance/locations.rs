@@ -40,7 +40,7 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
         }
         let owner = match one.is_earlier_id {
             true => format!("of its earlier id {}", one.id),
-            false => format!("of copy {}", one.name),
+            false => format!("of {}", one.title()),
         };
         for mut place in besides_database(state, &one.id, now) {
             // All tenants of a group share its WAL archive. Do not prefix an archive's detail with `owner`, so that

@@ -239,7 +239,7 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         );
         all.push((Outcome::NotChecked, evidence));
     }
-    all.extend(former_groups(state, tenant, seen.now));
+    all.extend(former_groups(state, tenant, seen.family, seen.now));
     for (name, _) in seen.family.exports.keys().filter(|(_, masked)| !masked) {
         let evidence = format!("{name} was exported in the period, and Reeve cannot see where the files are");
         all.push((Outcome::NotChecked, evidence));
@@ -259,9 +259,15 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
 }
 
 /// What may remain on the former groups in regions that the tenant does not allow.
-fn former_groups(state: &State, tenant: &Tenant, now: Stamp) -> Vec<Observation> {
+fn former_groups(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Observation> {
     let mut all = Vec::new();
-    for visit in location_history::of(state, &tenant.id, now) {
+    let relatives = family.relatives.iter().filter(|one| !one.masked && !one.hidden).map(|one| &one.id);
+    let ids = relatives.filter(|id| !state.tenants.contains_key(*id)).chain([&tenant.id]);
+    let mut visits: Vec<_> = ids.flat_map(|id| location_history::of(state, id, now)).collect();
+    // One visit for each group, and an abandoned one if there is any.
+    visits.sort_by_key(|visit| (visit.group.clone(), !visit.is_abandoned));
+    visits.dedup_by_key(|visit| visit.group.clone());
+    for visit in visits {
         let name = &visit.group;
         if state.groups.get(name).is_none_or(|group| tenant.regions.contains(&group.region)) {
             continue;

@@ -17,6 +17,7 @@ use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Status, Step, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::erasure::erase;
 use crate::tenant::{Tenant, location_history};
 use crate::values::Name;
 
@@ -186,6 +187,9 @@ impl Workflow for Removal {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
+        if self.leftover.has_database && operation.status == Status::Done {
+            erase::note_removed_leftover(state, at, &operation.tenant, &self.leftover.group);
+        }
         if self.leftover.has_rows {
             location_history::record(state, &operation.tenant, &self.leftover.group);
         }

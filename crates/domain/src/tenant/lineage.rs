@@ -1,4 +1,5 @@
-//! Traces where a tenant's rows have gone: to copies of the tenant, to exports and to change streams.
+//! Traces where a tenant's rows have gone: to copies of the tenant, to exports and to change streams. Other imports
+//! and adoptions of the tenant's source count too; see [`sources`].
 //!
 //! A tenant's first audit record shows how the tenant was created. Every release writes these records, and they are
 //! never removed. So a copy of a copy can be traced even after the intermediate copy is deleted.
@@ -13,6 +14,7 @@ use crate::audit::store::tenants;
 use crate::cluster::version;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
+use crate::tenant::sources::{self, Relation};
 use crate::values::Name;
 
 /// The text that is shown instead of a tenant's name if the caller is not allowed to see that tenant.
@@ -58,6 +60,8 @@ pub struct Family {
     pub imported: Vec<(String, Stamp)>,
     /// The existing tenants whose origin is unknown.
     pub untraced: Vec<String>,
+    /// The tenants that were imported from the same address, but may belong to other customers.
+    pub shared_address: Vec<String>,
     /// Set if this family may lack some copies, exports or streams. The text gives the reason.
     pub incomplete: Option<String>,
 }
@@ -73,7 +77,12 @@ pub struct Relative {
     pub masked: bool,
     /// This relative, or a copy that it descends from, is in use as an independent tenant. It may therefore have rows
     /// that exist nowhere else.
+    /// Also set for every relative that is not certain, so that no client erases it as a copy.
     pub gone_live: bool,
+    /// Set if this relative got its rows from the tenant's source, and not from the tenant.
+    pub relation: Option<Relation>,
+    /// False if this relative, or a tenant that it descends from, may belong to another customer.
+    pub is_certain: bool,
     /// The caller is not allowed to see this relative.
     pub hidden: bool,
 }
@@ -145,10 +154,32 @@ impl Lineage {
                 is_earlier_id: true,
                 masked: false,
                 gone_live: false,
+                relation: None,
+                is_certain: true,
                 hidden: false,
             });
         }
         let created = all.last().and_then(|first| self.created.get(&first.id)).copied();
+        let first_id = all.last().map_or(tenant, |first| &first.id).clone();
+        let mut shared_address = Vec::new();
+        for (id, source, relation) in sources::related(state, &first_id, tenants::slug(state, tenant)) {
+            let name = name_of(id, source.slug.as_str());
+            if relation == Relation::SharedAddress {
+                shared_address.push(name);
+            } else if seen.insert(id) {
+                let is_certain = relation == Relation::Rehearsal;
+                all.push(Relative {
+                    id: id.clone(),
+                    name,
+                    is_earlier_id: false,
+                    masked: false,
+                    gone_live: !is_certain,
+                    relation: Some(relation),
+                    is_certain,
+                    hidden: !sees(id),
+                });
+            }
+        }
         let mut next = 0;
         while let Some(parent) = all.get(next).cloned() {
             next += 1;
@@ -162,6 +193,8 @@ impl Lineage {
                     // `cdc.copies` lists the tenants that are still only clones. Release 0.1 did not fill that list,
                     // so every copy made by that release counts as live.
                     gone_live: parent.gone_live || !state.cdc.copies.contains(id),
+                    relation: None,
+                    is_certain: parent.is_certain,
                     hidden: !sees(id),
                 });
             }
@@ -171,6 +204,7 @@ impl Lineage {
         let untraced = self.untraced.iter().filter(|id| exists(id));
         let mut family = Family {
             created,
+            shared_address,
             name: name_of(tenant, tenant.as_str()),
             imported: imported.map(|(id, at)| (name_of(id, ""), *at)).collect(),
             untraced: untraced.map(|id| name_of(id, "")).collect(),
@@ -241,6 +275,19 @@ impl Family {
         let first = unmasked.map(|(_, exports)| exports.first).min();
         let later = self.imported.iter().filter(|(_, at)| first.is_some_and(|first| *at >= first));
         later.map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+impl Relative {
+    /// What this relative is to the family's tenant, such as "rehearsal shop-test".
+    pub fn title(&self) -> String {
+        let kind = match self.relation {
+            Some(Relation::Rehearsal) => "rehearsal",
+            Some(Relation::UnfinishedImport) => "unfinished import",
+            Some(Relation::SameDatabase | Relation::SharedAddress) => "same-source tenant",
+            None => "copy",
+        };
+        format!("{kind} {}", self.name)
     }
 }
 

@@ -17,6 +17,7 @@ use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::{Executor, Goal, Operation, Status, Step, StepAssignee, Task};
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::relocation::leftovers;
+use crate::tenant::sources::{self, Source};
 use crate::values::Name;
 
 /// How long a group is assumed to keep rows after their database was dropped. The rows are still in its local WAL, and
@@ -34,6 +35,8 @@ pub struct LocationHistory {
     visits: OrdMap<TenantId, Vec<Visit>>,
     /// The operations that were archived up to this revision predate the record, and the leader has yet to add them.
     pub unread_until: Option<Revision>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(super) sources: OrdMap<TenantId, Source>,
 }
 
 /// A group that has held a tenant's rows.
@@ -58,7 +61,7 @@ pub struct Backfill {
 
 impl LocationHistory {
     pub fn is_empty(&self) -> bool {
-        self.visits.is_empty() && self.unread_until.is_none()
+        self.visits.is_empty() && self.sources.is_empty() && self.unread_until.is_none()
     }
 }
 
@@ -122,6 +125,7 @@ pub(crate) fn record(state: &mut State, tenant: &TenantId, group: &Name) {
 /// Records the groups on which an operation has worked so far. Called whenever an operation changes.
 pub(crate) fn record_operation(state: &mut State, operation: &Operation) {
     if is_kept(state) {
+        sources::record(state, operation);
         for (tenant, visit) in visits_of(state, operation) {
             add(state, &tenant, visit);
         }

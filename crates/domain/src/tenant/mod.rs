@@ -19,6 +19,7 @@ pub mod location_history;
 pub mod maintenance;
 pub mod readiness;
 pub mod resolve;
+pub mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -51,6 +51,9 @@ pub struct Erasure {
     /// When each group's primary first cleared the tenant's entries from `pg_stat_statements`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub statements: BTreeMap<Name, Stamp>,
+    /// When the copy of an undone move was removed from each group that the erasure had skipped.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_leftovers: BTreeMap<Name, Stamp>,
 }
 
 impl Erasure {
@@ -177,6 +180,16 @@ pub(crate) fn note_providers(state: &mut State) {
     }
 }
 
+/// Called when the copy of an undone move has been removed from a group.
+pub(crate) fn note_removed_leftover(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
+    for (id, mut erasure) in state.erasures.clone() {
+        if erasure.ids.contains(tenant) && erasure.groups.get(group) == Some(&None) {
+            erasure.removed_leftovers.insert(group.clone(), at);
+            state.erasures.insert(id, erasure);
+        }
+    }
+}
+
 /// Whether a store is known to hold backups or their keys. If an agent finds such a store's folder empty, it concludes
 /// that the store is not mounted.
 pub fn has_backups(state: &State, store: &Name) -> bool {
@@ -254,6 +267,7 @@ fn find_locations(
         root_keys: root_keys(state),
         providers: ring_keys(state),
         statements: BTreeMap::new(),
+        removed_leftovers: BTreeMap::new(),
     });
     erasure.operation = operation.clone();
     if let Some(catalog) = state.backups.get(tenant) {

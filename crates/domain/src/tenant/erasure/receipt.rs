@@ -122,6 +122,10 @@ fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
     let one = |(name, verified): (&Name, &Option<Stamp>)| {
         let subject = format!("databases on group {name}");
         let is_usable = state.groups.get(name).is_some_and(|group| !group.fenced);
+        let removed = erasure.removed_leftovers.get(name).copied();
+        let may_have_more = has_come_back(state, erasure, name)
+            || visits.iter().any(|visit| visit.group == *name && visit.is_abandoned)
+            || erasure.ids.iter().any(|id| location_history::holders(state, id).contains(name));
         match verified {
             Some(_) if has_come_back(state, erasure, name) => entry(
                 subject,
@@ -139,6 +143,11 @@ fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
                 subject,
                 Fate::Gone(*verified),
                 "its primary has no database, kept copy or role of the tenant",
+            ),
+            None if removed.is_some() && !may_have_more => entry(
+                subject,
+                Fate::Gone(removed),
+                "the copy of an undone move was removed when the group returned",
             ),
             None if is_usable => entry(subject, Fate::Remains(None), unfinished(state, erasure)),
             None => entry(
@@ -265,8 +274,9 @@ fn copies(state: &State, erasure: &Erasure, family: &Family) -> Vec<Entry> {
             Some(own) => {
                 let verified = own.groups.values().chain(own.stores.values()).flatten().max();
                 let why = format!("it was erased; `reeve tenant erasure {}` says what remains of it", one.id);
-                entries.push(entry(format!("copy {}", one.name), Fate::Gone(verified.copied()), why));
+                entries.push(entry(one.title(), Fate::Gone(verified.copied()), why));
             }
+            None if one.relation.is_some() && !one.hidden => entries.push(deleted_import(state, one)),
             None => forgotten.push(one.name.as_str()),
         }
     }
@@ -281,12 +291,25 @@ fn copies(state: &State, erasure: &Erasure, family: &Family) -> Vec<Entry> {
     entries
 }
 
+/// The entry for an import or adoption of the tenant's source that has no database or backup any more.
+fn deleted_import(state: &State, one: &Relative) -> Entry {
+    let (id, visits) = (&one.id, location_history::of(state, &one.id, state.clock));
+    let groups: Vec<&str> = visits.iter().map(|visit| visit.group.as_str()).collect();
+    let place = if groups.is_empty() { String::new() } else { format!(" was on {}, and", listed(&groups)) };
+    let fate = match visits.iter().any(|visit| visit.is_abandoned) {
+        true => "may never have been dropped",
+        false => "has no database or backup in the registry",
+    };
+    let why = format!("tenant {id}{place} {fate}; `reeve tenant erase {id}` checks that");
+    entry(one.title(), Fate::NotChecked, why)
+}
+
 fn remaining_copy(state: &State, one: &Relative) -> Entry {
     let id = &one.id;
     let subject = match (one.is_earlier_id, one.masked) {
         (true, _) => format!("earlier id {id}"),
         (false, true) => format!("masked copy {}", one.name),
-        (false, false) => format!("copy {}", one.name),
+        (false, false) => one.title(),
     };
     let (what, until) = match state.tenants.get(id) {
         Some(tenant) => (
@@ -302,6 +325,8 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
         "it is under a legal hold"
     } else if one.is_earlier_id {
         "erase it by that id"
+    } else if !one.is_certain {
+        "it may belong to another customer, so --with-copies skips it; check that, and erase it by its id"
     } else if one.gone_live {
         "it has gone live, or descends from a copy that has, so --with-copies skips it; delete and erase it yourself"
     } else {
@@ -341,6 +366,14 @@ fn outside_the_fleet(family: &Family) -> Vec<Entry> {
             listed(&imports)
         );
         lines.push(("imported tenants".to_owned(), why));
+    }
+    if !family.shared_address.is_empty() {
+        let names: Vec<&str> = family.shared_address.iter().map(String::as_str).collect();
+        let why = format!(
+            "several tenants were imported from the tenant's source address, so --with-copies skips these: {}",
+            listed(&names)
+        );
+        lines.push(("imports from the same address".to_owned(), why));
     }
     if !family.untraced.is_empty() {
         let names: Vec<&str> = family.untraced.iter().map(String::as_str).collect();

@@ -5,6 +5,7 @@ use reeve_domain::cluster::{registry_restore, version};
 use reeve_domain::machine::operation::{self, Goal, Kind, Outcome, Status, StepState};
 use reeve_domain::relocation::leftovers;
 use reeve_domain::relocation::online::Options;
+use reeve_domain::tenant::erasure::receipt::{self, Fate};
 use reeve_domain::tenant::location_history;
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
@@ -163,4 +164,22 @@ fn a_restored_registry_removes_no_leftover() {
     assert_eq!(leftovers::of(&world.state, &tenant(1)).len(), 1);
     registry_restore::restore(&mut world.state, Stamp(world.now), order).unwrap();
     assert!(leftovers::of(&world.state, &tenant(1)).is_empty());
+}
+
+#[test]
+fn a_receipt_shows_that_a_returned_targets_copy_was_removed() {
+    let mut world = with_leftover();
+    fence(&mut world, true);
+    crate::tenant::erase::delete(&mut world, 1, true);
+    crate::tenant::erase::run(&mut world, 1);
+    fence(&mut world, false);
+    let fate = |world: &TestCluster| {
+        let erasure = &world.state.erasures[&tenant(1)];
+        let entries = receipt::of(&world.state, erasure, &Default::default(), None, Stamp(world.now));
+        entries.iter().find(|entry| entry.subject == "databases on group vn-2").unwrap().fate
+    };
+    assert_eq!(fate(&world), Fate::Remains(None));
+    let removal = start_removal(&mut world).unwrap();
+    assert_eq!(world.finish(&removal), Status::Done);
+    assert!(matches!(fate(&world), Fate::Gone(Some(_))));
 }

@@ -10,3 +10,4 @@ pub mod locale;
 mod location_history;
 pub mod maintenance;
 pub mod rotation;
+mod sources;

@@ -185,3 +185,16 @@ fn first_backups_of_adopted_databases_run_one_at_a_time() {
     let due = schedule::plan(&world.state, &world.liveness_of(&["rds-1"]), Stamp(world.now));
     assert_eq!(due.iter().filter(|due| due.kind == Kind::Backup).count(), 1);
 }
+
+#[test]
+fn a_readopted_database_is_linked_to_its_released_tenant_but_not_as_a_copy() {
+    let mut world = adopted();
+    release(&mut world);
+    for (number, database) in [(2, DATABASE), (3, "other")] {
+        let adoption = adopt(&mut world, number, database).unwrap();
+        world.finish(&adoption);
+    }
+    let relatives = crate::tenant::lineage::family(&world, 2).relatives;
+    let found: Vec<_> = relatives.iter().map(|one| (one.name.as_str(), one.gone_live)).collect();
+    assert_eq!(found, [("shop-1", true)]);
+}

@@ -1,0 +1,116 @@
+//! Tests that residency and the erasure's receipt cover the same rows under other tenant ids.
+
+use reeve_domain::backup::restore::Import;
+use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::{Command as Backup, store};
+use reeve_domain::compliance::Outcome;
+use reeve_domain::machine::operation::{Goal, Status};
+use reeve_domain::tenant::erasure::receipt::{self, Fate};
+use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF};
+use reeve_domain::{OperationId, Stamp};
+
+use super::erase::{delete, run};
+use super::lineage::family;
+use crate::backup::fixture::{cluster, folder_store, tenant};
+use crate::backup::wal_archive;
+use crate::compliance::{assert_line, report};
+use crate::fixture::TestCluster;
+
+fn start(
+    world: &mut TestCluster,
+    number: u64,
+    slug: &str,
+    region: &str,
+    label: Option<(&str, &str)>,
+) -> OperationId {
+    let mut create = world.order(number, slug, region, None);
+    create.labels.extend(label.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let import = Import {
+        create,
+        schema_version: None,
+        accept_differences: Accept::Nothing,
+        follow: None,
+        rehearsal: label.is_some_and(|(key, _)| key == REHEARSAL_OF),
+    };
+    world.backup(Backup::Import(Box::new(import))).unwrap();
+    OperationId::from_random(number)
+}
+
+fn import(world: &mut TestCluster, number: u64, slug: &str, label: &str, address: &str) {
+    let operation = start(world, number, slug, "vn", Some((label, address)));
+    assert_eq!(world.finish(&operation), Status::Done);
+}
+
+/// The names of the copies that `--with-copies` erases.
+fn erasable(world: &TestCluster, number: u64) -> Vec<String> {
+    let all = family(world, number);
+    let remaining = receipt::remaining(&world.state, &world.state.erasures[&tenant(number)], &all);
+    let mut names: Vec<String> =
+        remaining.iter().filter(|one| !one.gone_live).map(|one| one.name.clone()).collect();
+    names.sort();
+    names
+}
+
+fn fate(world: &TestCluster, number: u64, subject: &str) -> Option<Fate> {
+    let erasure = &world.state.erasures[&tenant(number)];
+    let entries = receipt::of(&world.state, erasure, &family(world, number), None, Stamp(world.now));
+    entries.iter().find(|entry| entry.subject.starts_with(subject)).map(|entry| entry.fate)
+}
+
+#[test]
+fn a_repeated_import_knows_the_places_of_the_failed_attempt() {
+    let label = Some((IMPORTED_FROM, "old:5432/shop"));
+    for (slug, label) in [("shop", None), ("first-try", label)] {
+        let mut world = cluster();
+        world
+            .backup(Backup::AddStore(store::Add { pitr_days: Some(7), ..folder_store("eu", "eu") }))
+            .unwrap();
+        let listed = wal_archive::report(&world, "eu-1", &[(0, world.now)]);
+        wal_archive::send(&mut world, listed);
+        let failed = start(&mut world, 20, slug, "eu", label);
+        world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
+        import(&mut world, 21, "shop", IMPORTED_FROM, "old:5432/shop");
+
+        // The report is of tenant 1, which allows only the region vn too.
+        let checks = report(&world, true, &Default::default(), &family(&world, 21)).checks;
+        assert_line(&checks, "residency", Outcome::Failed, "is in region eu");
+        assert!(family(&world, 1).relatives.is_empty());
+
+        delete(&mut world, 21, true);
+        run(&mut world, 21);
+        assert_eq!(fate(&world, 21, "unfinished import"), Some(Fate::NotChecked));
+        assert!(matches!(fate(&world, 21, "WAL archive eu-1"), Some(Fate::Remains(_))));
+        assert!(erasable(&world, 21).is_empty());
+    }
+}
+
+#[test]
+fn rehearsals_before_and_after_the_import_are_its_copies() {
+    let mut world = cluster();
+    import(&mut world, 20, "before", REHEARSAL_OF, "old:5432/shop");
+    import(&mut world, 21, "deleted", REHEARSAL_OF, "old:5432/shop");
+    delete(&mut world, 21, true);
+    import(&mut world, 22, "shop", IMPORTED_FROM, "old:5432/shop");
+    import(&mut world, 23, "after", REHEARSAL_OF, "old:5432/shop");
+    import(&mut world, 24, "unrelated", REHEARSAL_OF, "old:5432/other");
+    assert!(family(&world, 20).relatives.is_empty());
+
+    delete(&mut world, 22, true);
+    run(&mut world, 22);
+    let mut names = erasable(&world, 22);
+    names.retain(|name| name != "deleted");
+    assert_eq!(names, ["after", "before"]);
+    assert!(fate(&world, 22, "rehearsal deleted").is_some());
+}
+
+#[test]
+fn an_address_that_two_customers_were_imported_from_erases_nothing() {
+    let mut world = cluster();
+    import(&mut world, 20, "shop", IMPORTED_FROM, "localhost:5432/app");
+    import(&mut world, 21, "clinic-test", REHEARSAL_OF, "localhost:5432/app");
+    import(&mut world, 22, "clinic", IMPORTED_FROM, "localhost:5432/app");
+    delete(&mut world, 20, true);
+    run(&mut world, 20);
+    assert!(family(&world, 20).relatives.is_empty());
+    assert_eq!(fate(&world, 20, "imports from the same address"), Some(Fate::NotChecked));
+}

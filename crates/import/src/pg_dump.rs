@@ -10,9 +10,9 @@ use reeve_pki::server_ca;
 pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
-/// Leaves out a zone that is only the importing role's or this client's own.
-const TIME_ZONE: &str = "SELECT setting FROM pg_catalog.pg_settings \
-    WHERE name = 'TimeZone' AND source NOT IN ('user', 'database user', 'client') AND setting <> 'localtime'";
+/// The zone, and whether it is the importing role's own. Leaves out a zone that only this client sets.
+const TIME_ZONE: &str = "SELECT setting, source IN ('user', 'database user') FROM pg_catalog.pg_settings \
+    WHERE name = 'TimeZone' AND source <> 'client' AND setting <> 'localtime'";
 
 /// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. `pg_dump` prints its own
 /// messages to standard error.
@@ -48,16 +48,18 @@ impl PgDump {
     }
 }
 
-/// Reads the time zone of the database's sessions. Returns `None` if `psql` is missing or cannot log in.
+/// Reads the time zone of the database's sessions, and whether it is the role's own. Returns `None` if `psql` is
+/// missing or cannot log in.
 ///
 /// The import's own sessions cannot read it, because their driver sets the zone at login.
-pub(crate) fn time_zone(url: &str) -> Option<String> {
+pub(crate) fn time_zone(url: &str) -> Option<(String, bool)> {
     let mut command = surviving_hangup("psql").ok()?;
     command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--command", TIME_ZONE]);
     command.arg("--dbname").arg(with_system_bundle(url, std::env::var("SSL_CERT_FILE").ok()));
     let output = command.env_remove("PGTZ").env("PGAPPNAME", APPLICATION_NAME).output().ok()?;
-    let zone = String::from_utf8(output.stdout).ok()?.trim().to_owned();
-    (output.status.success() && !zone.is_empty()).then_some(zone)
+    let row = String::from_utf8(output.stdout).ok()?;
+    let (zone, is_of_role) = row.trim().rsplit_once('|')?;
+    output.status.success().then(|| (zone.to_owned(), is_of_role == "t"))
 }
 
 /// A command that ignores SIGHUP, as the import does. It keeps the terminal, so that it can ask for a password.

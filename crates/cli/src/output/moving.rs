@@ -5,6 +5,7 @@
 use std::fmt;
 
 use reeve_client::v1::{self, MovePhase};
+use reeve_domain::machine::operation::Goal;
 use serde::Serialize;
 
 use crate::output::{Page, bytes, col, plain, rough, table, time, to_the_second, wrap};
@@ -12,6 +13,25 @@ use crate::output::{Page, bytes, col, plain, rough, table, time, to_the_second, 
 /// Formats a move's phase, copied bytes, lag and remaining time as one line.
 pub fn progress_line(progress: &v1::MoveProgress) -> String {
     MoveProgress::from(progress).to_string()
+}
+
+/// An operation's move status, with the pause that happened. The registry measures only an online move's pause. An
+/// offline move's lasts from the step that refuses writes to the end of the switch.
+pub fn status_of(operation: &v1::Operation) -> Option<v1::MoveStatus> {
+    let steps = &operation.steps;
+    let done = |goal: Goal| {
+        steps.iter().position(|step| step.name == goal.as_str() && step.state() == v1::step::State::Done)
+    };
+    let ms = |at: prost_types::Timestamp| i128::from(at.seconds) * 1000 + i128::from(at.nanos) / 1_000_000;
+    let offline_ms = || {
+        // A step's start time is that of its last attempt, so use the end of the step before it.
+        let from = steps[done(Goal::FreezeWrites)?.checked_sub(1)?].end_time?;
+        let to = steps[done(Goal::SwitchGroup)?].end_time?;
+        u64::try_from(ms(to) - ms(from)).ok()
+    };
+    let mut status = operation.move_status.clone()?;
+    status.paused_ms = status.paused_ms.or_else(offline_ms);
+    Some(status)
 }
 
 /// Formats a pause or a lag. A time under one second is shown in milliseconds.
@@ -274,6 +294,30 @@ impl MoveStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_offline_moves_pause_comes_from_its_steps() {
+        let at = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
+        let step = |goal: Goal, from, to| v1::Step {
+            name: goal.as_str().to_owned(),
+            state: v1::step::State::Done.into(),
+            start_time: at(from),
+            end_time: at(to),
+            ..Default::default()
+        };
+        let mut operation = v1::Operation {
+            steps: vec![
+                step(Goal::OpenDoors, 1, 2),
+                step(Goal::FreezeWrites, 2, 3),
+                step(Goal::SwitchGroup, 8, 9),
+            ],
+            move_status: Some(v1::MoveStatus::default()),
+            ..Default::default()
+        };
+        assert_eq!(status_of(&operation).unwrap().paused_ms, Some(7_000));
+        operation.steps.pop();
+        assert_eq!(status_of(&operation).unwrap().paused_ms, None);
+    }
 
     #[test]
     fn progress_shows_only_what_is_known() {

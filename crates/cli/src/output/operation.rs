@@ -3,7 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
-use super::moving::MoveStatus;
+use super::moving::{self, MoveStatus};
 use crate::output::meter::StepProgress;
 use crate::output::{
     Freshness, Page, Show, col, cut, lines, pairs, plain, spare, step_label, table, time, to_the_second,
@@ -61,6 +61,7 @@ pub struct Step {
 
 impl From<v1::Operation> for Operation {
     fn from(operation: v1::Operation) -> Operation {
+        let move_status = moving::status_of(&operation).as_ref().map(MoveStatus::from);
         Operation {
             kind: plain(operation.kind().as_str_name(), "KIND_"),
             state: plain(operation.state().as_str_name(), "STATE_"),
@@ -72,7 +73,7 @@ impl From<v1::Operation> for Operation {
             data_time: time(operation.data_time),
             warnings: operation.warnings,
             progress: operation.progress.as_ref().map(StepProgress::from),
-            move_status: operation.move_status.as_ref().map(MoveStatus::from),
+            move_status,
             id: operation.id,
             tenant_id: operation.tenant_id,
             tenant_slug: operation.tenant_slug,

@@ -44,8 +44,9 @@ pub struct Dump {
     rows: Rows,
     /// The rows of the migration history tables, by entry id. Empty unless `read_history` has read them in advance.
     history: BTreeMap<i64, Vec<u8>>,
-    /// The time zone of a live source's sessions. No dump records the server's own setting.
-    time_zone: Option<String>,
+    /// The time zone of a live source's sessions, and whether it is the importing role's own. No dump records the
+    /// server's setting.
+    time_zone: Option<(String, bool)>,
 }
 
 /// Where the rows are.

@@ -40,8 +40,15 @@ impl Properties {
                 found.read_setting(&Words(statement.to_vec()));
             }
         }
-        if let Some(zone) = &dump.time_zone {
-            found.settings.entry("timezone".to_owned()).or_insert_with(|| zone.clone());
+        let is_zone_given = settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("timezone"));
+        if let Some((zone, is_of_role)) = dump.time_zone.as_ref().filter(|_| !is_zone_given) {
+            let kept = found.settings.entry("timezone".to_owned()).or_insert_with(|| zone.clone()).clone();
+            if *is_of_role {
+                found.warn(&format!(
+                    "the importing role has its own time zone, {zone}, and the tenant gets {kept}; to choose \
+                     another, pass --database-setting timezone=ZONE"
+                ));
+            }
         }
         for (name, value) in settings {
             match value.as_str() {
@@ -56,7 +63,8 @@ impl Properties {
             );
         } else if !found.settings.contains_key("timezone") {
             found.warn(
-                "the source server's time zone is not in the dump; to keep it, pass --database-setting timezone=ZONE",
+                "the source server's time zone is not in the dump, and was not read from the server; to keep it, \
+                 pass --database-setting timezone=ZONE",
             );
         }
         found.name_what_is_left_out(&dump.entries);
@@ -106,6 +114,13 @@ impl Properties {
         };
         if words.starts("alter role") {
             let role = words.value(2);
+            if name.eq_ignore_ascii_case("timezone") {
+                let zone = words.value(at + 2);
+                return self.warn(&format!(
+                    "role {role} has the time zone {zone}, but all of a tenant's roles share one; choose it with \
+                     --database-setting timezone=ZONE"
+                ));
+            }
             return self.warn(&format!("the setting {name} of role {role} is not kept"));
         }
         let values = words.0.iter().skip(at + 2).filter(|token| token.class != Class::Symbol);

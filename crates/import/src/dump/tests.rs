@@ -266,7 +266,7 @@ fn text_is_converted_and_errors_name_the_tables_with_invalid_bytes() {
 fn the_servers_time_zone_is_kept_unless_the_database_or_the_user_sets_one() {
     let zone = |name: &str, given: &[(String, String)]| {
         let dump = Dump {
-            time_zone: Some("Europe/Berlin".to_owned()),
+            time_zone: Some(("Europe/Berlin".to_owned(), false)),
             ..Dump::of_path(&fixture(name), None).unwrap()
         };
         Properties::of(&dump, None, given).settings["timezone"].clone()
@@ -274,6 +274,15 @@ fn the_servers_time_zone_is_kept_unless_the_database_or_the_user_sets_one() {
     assert_eq!(zone("9.6.sql", &[]), "Europe/Berlin");
     assert_eq!(zone("18.sql", &[]), "Asia/Ho_Chi_Minh");
     assert_eq!(zone("9.6.sql", &[("timezone".to_owned(), "UTC".to_owned())]), "UTC");
+}
+
+#[test]
+fn the_importing_roles_time_zone_is_kept_and_named() {
+    let time_zone = Some(("America/Lima".to_owned(), true));
+    let found =
+        Properties::of(&Dump { time_zone, ..Dump::of_path(&fixture("9.6.sql"), None).unwrap() }, None, &[]);
+    assert_eq!(found.settings["timezone"], "America/Lima");
+    assert!(found.warnings.iter().any(|warning| warning.contains("the tenant gets America/Lima")));
 }
 
 #[test]

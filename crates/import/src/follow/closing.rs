@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use reeve_database::identifiers::{literal, ours, quoted};
+use reeve_database::identifiers::ours;
 use reeve_database::online::closing::LOGGING_IN;
 use reeve_database::online::source::Source;
 use reeve_database::server::connect;
@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::FollowError;
+use super::closure::{self, Before, Closure};
 use super::source::{Foreign, refused};
 
 /// Finds other databases to connect to. The source must be closed from another database, because PostgreSQL does not
@@ -23,6 +24,8 @@ const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datal
 const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_setting s, unnest(setconfig) AS setting, \
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
+const COMMENT: &str =
+    "SELECT coalesce(shobj_description(oid, 'pg_database'), '') FROM pg_database WHERE datname = $1";
 /// Lists the sessions that could write to the database `$1`. The columns match the fields of [`Backend`].
 ///
 /// The join on `pg_roles` leaves out autovacuum workers, which have no role. The WAL senders of replication slots are
@@ -55,6 +58,7 @@ pub struct Closer<'a> {
     pub(super) outside: String,
     place: Source,
     pub(super) session: Mutex<PgConnection>,
+    before: Before,
     /// The statements that undo [`Closer::close`].
     pub(super) reopening: String,
     /// Set before the database is closed, and cleared only once it is known to be open again.
@@ -69,6 +73,10 @@ impl<'a> Closer<'a> {
         let others: Vec<String> = others.map_err(refused)?;
         let read_only = sqlx::query_scalar(READ_ONLY).bind(&foreign.database);
         let read_only: Option<String> = read_only.fetch_optional(&mut *inside).await.map_err(refused)?;
+        let comment = sqlx::query_scalar(COMMENT).bind(&foreign.database);
+        let comment: String = comment.fetch_one(&mut *inside).await.map_err(refused)?;
+        // A database that was reopened by hand may still have an earlier import's record.
+        let before = Before { comment: closure::parse(&comment).1.comment, read_only };
         for outside in others {
             let place = Source::foreign(foreign.options.clone().database(&outside), foreign.source.name());
             if let Ok(session) = place.admin().await {
@@ -77,7 +85,8 @@ impl<'a> Closer<'a> {
                     outside,
                     place,
                     session: Mutex::new(session),
-                    reopening: reopening(&foreign.database, read_only.as_deref()),
+                    reopening: before.reopening(&foreign.database),
+                    before,
                     may_be_closed: AtomicBool::new(false),
                 }));
             }
@@ -94,19 +103,14 @@ impl<'a> Closer<'a> {
 
     /// Makes the database refuse new sessions, and ends all existing sessions except those in `own_pids`. Then
     /// verifies that the sessions have ended and that a new login is refused.
-    pub(super) async fn close(&self, own_pids: &[i32]) -> Result<(), Error> {
-        let (database, name) = (&self.foreign.database, quoted(&self.foreign.database));
+    pub(super) async fn close(&self, closure: &Closure, own_pids: &[i32]) -> Result<(), Error> {
+        let database = &self.foreign.database;
         let mut session = self.session.lock().await;
         if let Some(why) = obstacle(&mut session, database).await? {
             return Err(not_closed(&why));
         }
         self.may_be_closed.store(true, Ordering::Relaxed);
-        // Also make transactions read-only by default. This guards against writes if the user later allows
-        // connections again only to read the data.
-        let close = format!(
-            "ALTER DATABASE {name} ALLOW_CONNECTIONS false; ALTER DATABASE {name} SET default_transaction_read_only = on"
-        );
-        sqlx::raw_sql(ours(close)).execute(&mut *session).await?;
+        sqlx::raw_sql(ours(self.before.closing(database, closure))).execute(&mut *session).await?;
 
         // Wait only for the logins that are already in progress. Later logins will be refused anyway. Waiting for
         // them too could take forever, because clients may keep reconnecting.
@@ -155,17 +159,6 @@ impl<'a> Closer<'a> {
         self.may_be_closed.store(false, Ordering::Relaxed);
         Ok(true)
     }
-}
-
-/// The statements that reopen a database. `read_only` is the value that `default_transaction_read_only` had before the
-/// database was closed.
-pub(super) fn reopening(database: &str, read_only: Option<&str>) -> String {
-    let name = quoted(database);
-    let setting = match read_only {
-        Some(value) => format!("SET default_transaction_read_only = {}", literal(value)),
-        None => "RESET default_transaction_read_only".to_owned(),
-    };
-    format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true; ALTER DATABASE {name} {setting};")
 }
 
 pub(super) async fn backends(session: &mut PgConnection, database: &str) -> Result<Vec<Backend>, Error> {

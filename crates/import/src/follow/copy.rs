@@ -19,6 +19,7 @@ use sqlx::{Connection as _, PgConnection};
 use tokio::time::{Instant, sleep};
 
 use super::closing::Closer;
+use super::closure::Closure;
 use super::history::History;
 use super::own_wal::OwnWal;
 use super::source::{Foreign, failed, refused};
@@ -95,6 +96,11 @@ impl<'a> Run<'a> {
     /// Whether the agent has received the whole dump.
     pub fn has_uploaded(&self) -> bool {
         self.stage() > Stage::Uploading
+    }
+
+    /// `None` until the operation has begun.
+    pub(super) fn closure(&self) -> Option<Closure> {
+        Some(Closure { operation: self.operation.get()?.clone(), tenant: self.tenant.get()?.clone() })
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -14,7 +14,7 @@ pub enum FollowError {
     Url(#[from] UrlError),
     #[error("the server has no such database")]
     NoDatabase,
-    #[error("another command is going back to this database")]
+    #[error("another command is reopening this database")]
     GoingBack,
     #[error("cannot connect to {host} port {port}")]
     Connect { host: String, port: u16, why: String, has_password: bool },

@@ -1,4 +1,4 @@
-//! Reads and reopens the source of a finished import, to go back to it.
+//! Reads and reopens the source of an import that has ended.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use reeve_database::online::source::Source;
 use reeve_database::online::tables::{self, Table};
 use sqlx::{Connection, PgConnection};
 
+use super::closure::{self, Closure};
 use super::server::connect_to_first;
 use super::source::{failed, refused};
 use super::url::Address;
@@ -18,10 +19,11 @@ use crate::dump::contents::{Columns, Contents, PIECE_BYTES, Sum, TableName};
 /// The first key spells "reeb" in ASCII. There is no row if the database does not exist.
 const LOCK: &str =
     "SELECT pg_try_advisory_lock(1919247714, oid::integer) FROM pg_database WHERE datname = $1";
-/// Whether the database accepts connections, and whether its transactions are read-only by default.
+/// Whether the database accepts connections, whether its transactions are read-only by default, and its comment.
 const STATE: &str = "SELECT datallowconn, EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting \
         WHERE setdatabase = d.oid AND setrole = 0 \
-            AND lower(setting) ~ '^default_transaction_read_only=(on|t|y|1)') \
+            AND lower(setting) ~ '^default_transaction_read_only=(on|t|y|1)'), \
+        coalesce(shobj_description(d.oid, 'pg_database'), '') \
     FROM pg_database d WHERE datname = $1";
 const END_OTHERS: &str = "SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid WHERE pid <> $2";
 const LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadata";
@@ -68,14 +70,27 @@ impl Former {
 
     /// Whether the database accepts connections and writes.
     pub fn is_live(&mut self) -> LocalBoxFuture<'_, Result<bool, FollowError>> {
-        Box::pin(async move { Ok(self.state().await? == (true, false)) })
+        Box::pin(async move { Ok(matches!(self.state().await?, (true, false, _))) })
+    }
+
+    /// The server and the database, without the login.
+    pub fn origin(&self) -> String {
+        self.address.origin()
+    }
+
+    /// The import that closed the database. `None` if none did, or if the database was made writable since.
+    pub fn closure(&mut self) -> LocalBoxFuture<'_, Result<Option<Closure>, FollowError>> {
+        Box::pin(async move {
+            let (_, is_read_only, comment) = self.state().await?;
+            Ok(closure::parse(&comment).0.filter(|_| is_read_only))
+        })
     }
 
     /// Connects to the database. A closed database is opened for that moment, read-only, so do not cancel this call.
     pub fn reader(&mut self) -> LocalBoxFuture<'_, Result<Reader, FollowError>> {
         Box::pin(async move {
             let (name, inside) = (quoted(self.database()), Source::foreign(self.address.options(), ""));
-            let (is_open, _) = self.state().await?;
+            let (is_open, ..) = self.state().await?;
             if is_open {
                 return Reader::new(inside.reader().await.map_err(failed)?).await;
             }
@@ -99,12 +114,13 @@ impl Former {
     /// Makes the database live. After an error, call [`Former::is_live`] to learn whether that took effect.
     pub fn reopen(&mut self) -> LocalBoxFuture<'_, Result<(), FollowError>> {
         Box::pin(async move {
-            let statements = closing::reopening(self.database(), None);
+            let (.., comment) = self.state().await?;
+            let statements = closure::parse(&comment).1.reopening(self.database());
             self.execute(statements).await
         })
     }
 
-    async fn state(&mut self) -> Result<(bool, bool), FollowError> {
+    async fn state(&mut self) -> Result<(bool, bool, String), FollowError> {
         self.reconnect().await?;
         let query = sqlx::query_as(STATE).bind(&self.address.database);
         query.fetch_one(&mut self.session).await.map_err(refused)

@@ -15,6 +15,7 @@
 //! [`Run::conclude`], even if the copy failed or its future was dropped.
 
 mod closing;
+mod closure;
 mod copy;
 mod ending;
 mod error;
@@ -37,6 +38,7 @@ use reeve_client::v1;
 use reeve_domain::backup::restore::differences::Accept;
 
 pub use self::closing::Closer;
+pub use self::closure::Closure;
 pub use self::copy::Run;
 pub use self::ending::{CANCEL_REASON, Outcome};
 pub use self::error::{CallerError, FollowError};

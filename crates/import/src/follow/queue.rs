@@ -26,10 +26,12 @@ const LOCK: &str = "SELECT pg_advisory_lock_shared($1, $2)";
 const UNLOCK: &str = "SELECT pg_advisory_unlock_shared($1, $2)";
 const NEXT_TICKET: &str = "SELECT coalesce(max(objid::bigint), 0)::integer + 1 FROM pg_locks \
     WHERE locktype = 'advisory' AND objsubid = 2 AND classid::bigint = $1";
-/// Counts the running imports, and those that wait ahead of the ticket `$3`.
-const IMPORTS: &str = "SELECT count(*) FILTER (WHERE classid::bigint = $1), \
-        count(*) FILTER (WHERE classid::bigint = $2 AND (objid::bigint, pid) < ($3, pg_backend_pid())) \
-    FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2";
+/// Counts the running imports, and those that wait ahead of the ticket `$3`. An import that has just begun to run still
+/// holds its ticket, and counts only as running.
+const IMPORTS: &str = "SELECT count(*) FILTER (WHERE runs), count(*) FILTER (WHERE is_ahead AND NOT runs) \
+    FROM (SELECT bool_or(classid::bigint = $1) AS runs, \
+            bool_or(classid::bigint = $2 AND (objid::bigint, pid) < ($3, pg_backend_pid())) AS is_ahead \
+        FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 GROUP BY pid) AS imports";
 /// The columns match the fields of [`Free`].
 const FREE: &str = "SELECT current_setting('max_wal_senders')::bigint \
             - (SELECT count(*) FROM pg_stat_replication WHERE application_name <> 'reeve-import'), \

@@ -7,16 +7,19 @@ use reeve_database::provision::CANARY;
 use sqlx::PgConnection;
 
 use super::FollowError;
+use super::closure::{self, Closure};
 use super::source::{failed, probe, refused};
 use super::url::{Address, with_database};
 
-const DATABASES: &str =
-    "SELECT datname::text, datallowconn FROM pg_database WHERE NOT datistemplate ORDER BY 1";
+const DATABASES: &str = "SELECT datname::text, datallowconn, coalesce(shobj_description(oid, 'pg_database'), '') \
+    FROM pg_database WHERE NOT datistemplate ORDER BY 1";
 
 pub struct Database {
     pub name: String,
     /// It refuses connections, as it does after the switch of an import.
     pub is_closed: bool,
+    /// The import that closed it, if one did.
+    pub closure: Option<Closure>,
 }
 
 /// Lists the databases of the server that `url` names. The databases of Reeve and of its tenants are left out, because
@@ -25,10 +28,15 @@ pub fn databases(url: &str) -> LocalBoxFuture<'_, Result<Vec<Database>, FollowEr
     Box::pin(async move {
         let given = Address::parse(url)?;
         let (_, mut session) = connect_to_first(url, &[given.database.as_str(), "postgres"]).await?;
-        let rows: Vec<(String, bool)> =
+        let rows: Vec<(String, bool, String)> =
             sqlx::query_as(DATABASES).fetch_all(&mut session).await.map_err(refused)?;
-        let rows = rows.into_iter().filter(|(name, _)| tenant_of(name).is_none() && name != CANARY);
-        Ok(rows.map(|(name, is_open)| Database { name, is_closed: !is_open }).collect())
+        let rows = rows.into_iter().filter(|(name, ..)| tenant_of(name).is_none() && name != CANARY);
+        let database = |(name, is_open, comment): (String, bool, String)| Database {
+            name,
+            is_closed: !is_open,
+            closure: closure::parse(&comment).0.filter(|_| !is_open),
+        };
+        Ok(rows.map(database).collect())
     })
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::url::Address;
-use super::{Caller, FollowError, closing};
+use super::{Caller, FollowError, closure};
 
 const OLDEST_MAJOR: i32 = 13;
 /// A setting that the import sends at login to detect a connection pooler. A pooler either refuses the setting or does
@@ -138,7 +138,7 @@ pub(super) async fn probe(options: &PgConnectOptions, address: &Address) -> Resu
             return Err(FollowError::Pooler);
         }
         Err(error) if sqlstate_of(&error).as_deref() == Some(NOT_ACCEPTING) => {
-            return Err(FollowError::Closed { reopening: closing::reopening(&address.database, None) });
+            return Err(FollowError::Closed { reopening: closure::opening(&address.database, None) });
         }
         Err(error) => {
             return Err(FollowError::Connect {

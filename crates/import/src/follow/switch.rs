@@ -64,14 +64,16 @@ impl Switch for ImportSwitch<'_> {
 
     async fn close(&mut self, own_pids: &[i32]) -> Result<(), Error> {
         let Run { closer, foreign, caller, options, .. } = self.run;
-        // Print this even with --quiet. If the command is killed from here on, the user has to reopen the source.
+        let not_begun = || Error::permanent("BAD_ORDER", "the import's operation has not begun");
+        let closure = self.run.closure().ok_or_else(not_begun)?;
+        // Print this even with --quiet. If the command is killed from here on, the source stays closed.
         caller.notice(&format!(
             "closing the source. If {} does not become active, reopen the source by running this \
              in the database {}:\n  {}",
             options.slug, closer.outside, closer.reopening
         ));
         self.closed_at = Some(Instant::now());
-        closer.close(own_pids).await?;
+        closer.close(&closure, own_pids).await?;
         self.history.check(&mut *foreign.session.lock().await).await?;
         caller.progress("the source refuses new sessions, and its other sessions have ended");
         Ok(())

@@ -84,7 +84,7 @@ async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Resu
     }
     step.operation = Some(id.clone());
     let ended = wait::until_ended(session, &id).await?;
-    step.paused_ms = ended.move_status.as_ref().and_then(|status| status.paused_ms);
+    step.paused_ms = crate::output::moving::status_of(&ended).and_then(|status| status.paused_ms);
     step.outcome = match ended.state() {
         State::Done => Outcome::Moved,
         State::Undone => Outcome::Undone,

@@ -100,15 +100,18 @@ impl From<Class> for v1::tenant::Class {
 }
 
 impl Create {
-    /// These arguments for one of many databases, with one more label.
-    pub(super) fn of_database(&self, chosen: &Chosen, label: (String, String)) -> Create {
+    /// These arguments for one of many databases.
+    pub(super) fn of_database(&self, chosen: &Chosen) -> Create {
         Create {
             slug: chosen.slug.clone(),
             display_name: Some(chosen.display_name.clone()),
             domain: chosen.domains.clone(),
-            label: self.label.iter().cloned().chain([label]).collect(),
             ..self.clone()
         }
+    }
+
+    pub(super) fn add_label(&mut self, name: &str, value: String) {
+        self.label.push((name.to_owned(), value));
     }
 
     /// Chooses the channel if `--channel` was not given.

@@ -82,7 +82,7 @@ async fn moves(
         tenant.method() == v1::evacuated_tenant::Method::Move && !tenant.operation_id.is_empty()
     };
     let reads = futures::stream::iter(tenants.filter(is_move)).map(async |tenant| {
-        let status = op::get(session, &tenant.operation_id).await.ok()?.move_status?;
+        let status = crate::output::moving::status_of(&op::get(session, &tenant.operation_id).await.ok()?)?;
         Some((tenant.tenant_id.clone(), status))
     });
     let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;

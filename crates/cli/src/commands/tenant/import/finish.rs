@@ -5,7 +5,7 @@ use reeve_client::v1;
 
 use crate::args::scheduling::SchedulingArgs;
 use crate::commands::backup::summary_of;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
@@ -26,15 +26,18 @@ impl FinishArgs {
             let failure = failure.doing(format!("{slug} is imported and active, but {what}"));
             failure.fix(format!("remove the cause, and run `reeve {command} {slug}`"))
         };
-        if self.migrate {
-            let migrated = migrate(slug, session).await;
-            migrated.map_err(|failure| failed("not migrated", "tenant migrate", failure))?;
+        let migrated = if self.migrate { migrate(slug, session).await } else { Ok(()) };
+        // A failed migration does not skip the backup, because the tenant may hold the only live data by now.
+        let taken = match &migrated {
+            _ if !self.backup => Ok(()),
+            Err(failure) if failure.exit == Exit::Interrupted => Err(Failure::error("interrupted", "")),
+            _ => back_up(slug, session).await,
+        };
+        let taken = taken.map_err(|failure| failed("not backed up", "backup create", failure));
+        if let (Err(_), Err(failure)) = (&migrated, &taken) {
+            session.complain(&format!("error: {failure}"));
         }
-        if self.backup {
-            let taken = back_up(slug, session).await;
-            taken.map_err(|failure| failed("not backed up", "backup create", failure))?;
-        }
-        Ok(())
+        migrated.map_err(|failure| failed("not migrated", "tenant migrate", failure)).and(taken)
     }
 }
 

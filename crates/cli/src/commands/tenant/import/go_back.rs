@@ -17,8 +17,9 @@ use reeve_import::follow::{Differences, Former, Reader};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::origin::{IMPORTED_FROM, Tenants};
 use super::signals::Signals;
-use super::{IMPORTED_FROM, Import, cannot_read, history_table, on_thread};
+use super::{Import, cannot_read, history_table, on_thread, recover};
 use crate::args::dry_run;
 use crate::commands::schema;
 use crate::commands::tenant::{self, export};
@@ -60,7 +61,9 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
     let mut signals = Signals::catch()?;
     let mut source = signals.or(Former::open(&import.from)).await?;
     let (tenant, _) = signals.or(tenant::get(session, &import.create.slug)).await?;
-    check_tenant(&tenant, source.database())?;
+    let origin = source.origin();
+    let closed_for = signals.or(source.closure()).await?.map(|closure| closure.tenant);
+    check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
     let (slug, is_active) = (&tenant.slug, tenant.state() == State::Active);
     let mut result = WentBack {
         tenant: slug.clone(),
@@ -69,6 +72,9 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
         differences: Vec::new(),
     };
     if !is_active && signals.or(source.is_live()).await? {
+        if !import.create.trial.dry_run {
+            recover::remove_leftovers(&import.from, session).await;
+        }
         return session.print(&result);
     }
 
@@ -99,12 +105,19 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
         if is_active {
             suspend(&tenant.id, session).await?;
         }
-        signals.or(check.compare_without_sessions()).await
+        let differences = signals.or(check.compare_without_sessions()).await?;
+        // Another tenant may have gone live during the comparisons.
+        check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
+        Ok(differences)
     }
     .await;
     let failure = match checked {
         Ok(differences) => match reopen(&mut source, slug).await? {
-            Ok(()) => return session.print(&WentBack { changed: true, differences, ..result }),
+            Ok(()) => {
+                drop(check);
+                recover::remove_leftovers(&import.from, session).await;
+                return session.print(&WentBack { changed: true, differences, ..result });
+            }
             Err(failure) => failure,
         },
         Err(failure) => failure,
@@ -117,16 +130,39 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
     Err(stays(failure))
 }
 
-fn check_tenant(tenant: &v1::Tenant, database: &str) -> Result<(), Failure> {
+/// Accepts only the tenant that was imported from `origin`, and only if no other live tenant came from there.
+/// `closed_for` is the id of the tenant whose import closed the source.
+fn check_tenant(
+    tenant: &v1::Tenant,
+    origin: &str,
+    closed_for: Option<&str>,
+    tenants: &Tenants,
+) -> Result<(), Failure> {
     let refused = |why: String| Failure::new(Exit::Conflict, format!("{} cannot go back", tenant.slug), why);
     if !matches!(tenant.state(), State::Active | State::Suspended) {
         return Err(refused("it is neither active nor suspended".to_owned()));
     }
-    match tenant.labels.get(IMPORTED_FROM) {
-        Some(origin) if !origin.ends_with(&format!("/{database}")) => {
-            Err(refused(format!("it was imported from {origin}")))
+    if tenants.copy(&tenant.id).is_some() {
+        return Err(refused("it is a copy or a rehearsal".to_owned()).fix("name the imported tenant"));
+    }
+    let labelled = tenant.labels.get(IMPORTED_FROM).map(String::as_str);
+    match (closed_for, labelled) {
+        (Some(id), _) if id == tenant.id => {}
+        (Some(id), _) => {
+            return Err(refused(format!("the source was closed by the import of tenant {}", printable(id))));
         }
-        _ => Ok(()),
+        (None, Some(labelled)) if labelled == origin => {}
+        (None, Some(labelled)) => return Err(refused(format!("it was imported from {labelled}"))),
+        (None, None) => {
+            return Err(refused("nothing shows that it was imported from this database".to_owned()));
+        }
+    }
+    // The two differ if --from names the server in another way than the import did.
+    let mut origins = [origin].into_iter().chain(labelled);
+    match origins.find_map(|origin| tenants.other_live(origin, &tenant.id)) {
+        Some(other) => Err(refused(format!("the live tenant {} also came from this database", other.slug))
+            .fix(format!("if {} is not needed, suspend or delete it", other.slug))),
+        None => Ok(()),
     }
 }
 
@@ -261,5 +297,63 @@ fn some(names: &[String]) -> String {
     match names.len().saturating_sub(NAMED_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::origin::REHEARSAL_OF;
+    use super::*;
+
+    const ORIGIN: &str = "h:1/a";
+
+    fn active(id: &str, label: Option<(&str, &str)>) -> v1::Tenant {
+        let labels = label.map(|(name, value)| (name.to_owned(), value.to_owned())).into_iter().collect();
+        v1::Tenant { id: id.to_owned(), state: State::Active.into(), labels, ..Default::default() }
+    }
+
+    fn fleet() -> Tenants {
+        let copy = |id: &str, original: &str| v1::TenantCopy {
+            tenant_id: id.to_owned(),
+            original_id: original.to_owned(),
+            ..Default::default()
+        };
+        Tenants {
+            all: vec![
+                active("real", Some((IMPORTED_FROM, ORIGIN))),
+                active("rehearsal", Some((REHEARSAL_OF, ORIGIN))),
+                active("labelled-copy", Some((IMPORTED_FROM, ORIGIN))),
+                active("copy", None),
+                active("unrelated", None),
+                active("other-server", Some((IMPORTED_FROM, "other:1/a"))),
+            ],
+            copies: vec![copy("rehearsal", ""), copy("labelled-copy", "real"), copy("copy", "labelled-copy")],
+        }
+    }
+
+    #[test]
+    fn only_the_imported_tenant_goes_back() {
+        let fleet = fleet();
+        for closed_for in [None, Some("real")] {
+            for tenant in &fleet.all {
+                let checked = check_tenant(tenant, ORIGIN, closed_for, &fleet);
+                assert_eq!(checked.is_ok(), tenant.id == "real", "{} {closed_for:?}", tenant.id);
+            }
+        }
+        assert!(check_tenant(&fleet.all[0], "alias:1/a", Some("real"), &fleet).is_ok());
+        assert!(check_tenant(&fleet.all[0], ORIGIN, Some("another"), &fleet).is_err());
+    }
+
+    #[test]
+    fn another_live_tenant_of_the_source_prevents_going_back() {
+        let is_refused = |fleet: &Tenants| check_tenant(&fleet.all[0], ORIGIN, Some("real"), fleet).is_err();
+        for at in 0..fleet().copies.len() {
+            let mut fleet = fleet();
+            fleet.copies[at].live = true;
+            assert!(is_refused(&fleet), "{at}");
+        }
+        let mut fleet = fleet();
+        fleet.all.push(active("second", Some((IMPORTED_FROM, ORIGIN))));
+        assert!(is_refused(&fleet));
     }
 }

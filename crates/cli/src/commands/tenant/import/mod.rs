@@ -7,6 +7,8 @@ mod finish;
 mod follow;
 mod go_back;
 mod many;
+mod origin;
+mod recover;
 mod signals;
 
 use std::io::{self, BufWriter, Write};
@@ -18,11 +20,13 @@ use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
+use reeve_import::follow::Address;
 use reeve_import::pg_dump;
 use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
+use self::origin::{IMPORTED_FROM, REHEARSAL_OF};
 use self::signals::Signals;
 use super::create::{self, Create};
 use super::databases::Selection;
@@ -38,8 +42,6 @@ use crate::wait::{self, ExpectedOutcome};
 const FRAMES_AHEAD: usize = 4;
 /// How long to wait for the rollback of a refused import, so that its slug is free for the next attempt.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The label that names the source of a tenant that was imported together with others.
-const IMPORTED_FROM: &str = "imported-from";
 /// The arguments that make no sense for many databases.
 const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name", "no_wait"];
 
@@ -133,6 +135,13 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
     if import.go_back {
         return Box::pin(go_back::run(&import, session)).await.map(|()| None);
     }
+    // A file has no address. Nor has a URL that only `pg_dump` understands.
+    if import.from.contains("://")
+        && let Ok(address) = Address::parse(&import.from)
+    {
+        let label = import.label();
+        import.create.add_label(label, address.origin());
+    }
     let imported = match import.following.follow {
         true => Box::pin(follow::run(&mut import, session)).await?,
         false => Box::pin(import.load(session)).await?,
@@ -152,6 +161,11 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
 }
 
 impl Import {
+    /// The label that names the new tenant's source.
+    fn label(&self) -> &'static str {
+        if self.rehearse { REHEARSAL_OF } else { IMPORTED_FROM }
+    }
+
     /// Imports a dump. Returns the operation if it is done, and `None` for a dry run or with `--no-wait`.
     async fn load(&mut self, session: &Session) -> Result<Option<v1::Operation>, Failure> {
         self.create.choose_channel(session).await?;

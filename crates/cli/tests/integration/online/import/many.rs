@@ -61,6 +61,8 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
 
     app.expect(&format!("{import} --follow --migrate"), 0, &[])?;
     app.expect_sql("shop-0", "SELECT count(*), count(paid) FROM invoice", "1|0").await?;
+    let rehearsal = format!("tenant import shop-0-test --from {}/shop_0 --go-back", server_url(&old));
+    app.expect(&rehearsal, 4, &["a copy or a rehearsal"])?;
     for (write, code, text) in [
         ("UPDATE invoice SET paid = now()", 4, "public.invoice.paid"),
         ("UPDATE invoice SET paid = NULL; DELETE FROM cache", 4, "public.cache"),

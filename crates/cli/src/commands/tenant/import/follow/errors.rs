@@ -28,8 +28,8 @@ impl From<FollowError> for Failure {
             FollowError::Pooler => unmet(message).fix("give the host and port of PostgreSQL itself"),
             FollowError::Closed { reopening } => unmet(message).fix(format!(
                 "if `reeve tenant get` shows the earlier import's tenant as active, that tenant has the current data, so leave the \
-                 source closed. If `reeve op ls` shows the earlier import as undone, reopen the source. \
-                 To do so, connect to another database on that server and run: {reopening}"
+                 source closed. If that import was undone, repeat its command. If no tenant has the data, \
+                 connect to another database on that server and run: {reopening}"
             )),
             FollowError::SourceTooOld { .. } => unmet(message).fix("import it without --follow"),
             FollowError::StillRunning { application_name } => {

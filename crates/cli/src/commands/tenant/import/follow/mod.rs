@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use self::calls::NewTenant;
 use super::signals::Signals;
-use super::{Import, history_table};
+use super::{Import, history_table, recover};
 use crate::args::dry_run;
 use crate::args::moving::{SwitchArgs, SwitchMode};
 use crate::commands::tenant::create;
@@ -65,10 +65,12 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     let address = Address::parse(&import.from)?;
     // The version is unknown if the caller lacks the permission to read it.
     let version = signals.or(async { Ok::<_, Failure>(session.cluster_version().await.ok()) }).await?;
+    let origin = address.origin();
+    signals.or(recover::wait_for_earlier(&import.create.slug, import.label(), &origin, session)).await?;
     signals.or(check_order(import, version, session)).await?;
     signals.or(import.create.choose_channel(session)).await?;
     let channel = import.channel(session).await;
-    let foreign = signals.or(Foreign::open(&address)).await?;
+    let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;
     let FollowArgs { switching, max_retained_wal, .. } = import.following;
     let closer = needs::show(

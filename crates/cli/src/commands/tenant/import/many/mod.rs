@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::State};
-use reeve_import::follow::{self, Address, with_database};
+use reeve_import::follow::{self, Address, Database, with_database};
 
 use self::report::{Outcome, Report};
+use super::origin::has_label;
 use super::signals::Signals;
-use super::{IMPORTED_FROM, Import};
-use crate::commands::tenant::{self, databases::Chosen};
+use super::{Import, recover};
+use crate::commands::tenant::databases::Chosen;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// The label that names the source of a rehearsal.
-const REHEARSAL_OF: &str = "rehearsal-of";
 /// A rehearsal's slug ends with this, so that the real import finds its slug free.
 const REHEARSAL_SUFFIX: &str = "-test";
 const REDRAW_EVERY: Duration = Duration::from_millis(250);
@@ -48,9 +47,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
     let (mut signals, is_stopped) = (Signals::catch()?, Cell::new(false));
     let (import, on_server, is_stopped) = (&import, &on_server, &is_stopped);
     let jobs = stream::iter(chosen.iter().zip(parts).enumerate()).map(|(at, (one, part))| async move {
-        let is_closed = on_server.iter().any(|database| database.name == one.database && database.is_closed);
         let session = session.for_part(part);
-        (at, Box::pin(job(import, one, is_closed, is_stopped, &session)).await)
+        (at, Box::pin(job(import, one, on_server, is_stopped, &session)).await)
     });
     let mut jobs = pin!(jobs.buffer_unordered(import.jobs.into()));
     let mut redraw = tokio::time::interval(REDRAW_EVERY);
@@ -72,7 +70,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
 async fn job(
     all: &Import,
     one: &Chosen,
-    is_closed: bool,
+    on_server: &[Database],
     is_stopped: &Cell<bool>,
     session: &Session,
 ) -> Result<Outcome, Failure> {
@@ -81,31 +79,38 @@ async fn job(
     }
     session.phase("checking");
     let from = with_database(&all.from, &one.database);
-    let label = if all.rehearse { REHEARSAL_OF } else { IMPORTED_FROM };
-    let origin = Address::parse(&from)?.origin();
-    let existing = match tenant::get(session, &one.slug).await {
-        Ok((tenant, _)) => Some(tenant),
-        Err(failure) if failure.exit == Exit::NotFound => None,
-        Err(failure) => return Err(failure),
-    };
+    let (label, origin) = (all.label(), Address::parse(&from)?.origin());
+    let (follows, cleans_up) = (all.following.follow, all.following.clean_up);
+    let has_waited = !cleans_up
+        && Signals::catch()?.or(recover::wait_for_earlier(&one.slug, label, &origin, session)).await?;
+    let listed_again = if has_waited { Some(follow::databases(&all.from).await?) } else { None };
+    let source = listed_again.as_deref().unwrap_or(on_server).iter().find(|found| found.name == one.database);
+    let is_closed = source.is_some_and(|source| source.is_closed);
+    let closed_for = source.and_then(|source| source.closure.as_ref()).map(|closure| closure.tenant.as_str());
+    let existing = recover::find_tenant(&one.slug, session).await?;
     if is_stopped.get() {
         return Ok(Outcome::NotStarted);
     }
     let is_dry_run = all.create.trial.dry_run;
-    let (follows, cleans_up) = (all.following.follow, all.following.clean_up);
     let is_labelled = existing.as_ref().is_some_and(|tenant| tenant.labels.contains_key(label));
-    let was_imported = is_closed || is_labelled;
+    let was_imported = closed_for.is_some() || is_labelled || (is_closed && existing.is_some());
     if (all.go_back && !was_imported) || (cleans_up && is_closed) {
         return Ok(Outcome::Skipped);
     }
-    let is_done = |tenant: &v1::Tenant| is_imported(tenant, label, &origin, follows, is_closed);
+    let is_done = |tenant: &v1::Tenant| is_imported(tenant, label, &origin, follows, closed_for);
     if !all.go_back && !cleans_up && existing.as_ref().is_some_and(is_done) {
         if !is_dry_run {
             Signals::catch()?.or(all.finishing.run(&one.slug, session)).await?;
         }
         return Ok(Outcome::ImportedEarlier);
     }
-    let create = all.create.of_database(one, (label.to_owned(), origin));
+    if !all.go_back && !cleans_up && existing.is_some_and(|tenant| has_label(&tenant, label, &origin)) {
+        let what = format!("{} already came from this database", one.slug);
+        let why = "it is not active, or the source may have taken writes since";
+        return Err(Failure::new(Exit::Conflict, what, why)
+            .fix("check which of the two has the current data; to import again, delete the tenant"));
+    }
+    let create = all.create.of_database(one);
     let paused_ms = super::one(Import { from, create, ..all.clone() }, session).await?;
     Ok(match (is_dry_run, all.go_back, cleans_up) {
         (true, ..) => Outcome::Checked,
@@ -115,37 +120,43 @@ async fn job(
     })
 }
 
-/// Whether an earlier import made this tenant from the database. An import that follows its source has also closed it.
-fn is_imported(tenant: &v1::Tenant, label: &str, origin: &str, follows: bool, is_closed: bool) -> bool {
+/// Whether an earlier import made this tenant from the database. With `--follow`, that import must also have closed the
+/// database. `closed_for` is the id of the tenant whose import did so.
+fn is_imported(
+    tenant: &v1::Tenant,
+    label: &str,
+    origin: &str,
+    follows: bool,
+    closed_for: Option<&str>,
+) -> bool {
     tenant.state() == State::Active
-        && match tenant.labels.get(label) {
-            Some(labelled) => labelled == origin && (is_closed || !follows),
-            // The import of a single database sets no label.
-            None => follows && is_closed,
-        }
+        && (closed_for == Some(tenant.id.as_str()) || (!follows && has_label(tenant, label, origin)))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::origin::IMPORTED_FROM;
     use super::*;
 
     #[test]
     fn a_tenant_that_only_has_the_same_slug_does_not_count_as_imported() {
-        for (state, labelled, follows, is_closed, expected) in [
-            (State::Active, Some("h:1/a"), true, true, true),
-            (State::Active, Some("h:1/a"), false, false, true),
-            (State::Active, None, true, true, true),
-            (State::Active, Some("h:1/a"), true, false, false),
-            (State::Active, Some("other:1/a"), true, true, false),
-            (State::Active, None, true, false, false),
-            (State::Active, None, false, false, false),
-            (State::Suspended, Some("h:1/a"), true, true, false),
+        for (state, labelled, follows, closed_for, expected) in [
+            (State::Active, Some("h:1/a"), true, Some("t_1"), true),
+            (State::Active, Some("alias:1/a"), true, Some("t_1"), true),
+            (State::Active, Some("h:1/a"), false, None, true),
+            (State::Active, Some("h:1/a"), true, None, false),
+            (State::Active, Some("h:1/a"), true, Some("t_2"), false),
+            (State::Active, Some("other:1/a"), false, None, false),
+            (State::Active, None, true, None, false),
+            (State::Active, None, false, None, false),
+            (State::Suspended, Some("h:1/a"), true, Some("t_1"), false),
         ] {
             let labels =
                 labelled.map(|origin| (IMPORTED_FROM.to_owned(), origin.to_owned())).into_iter().collect();
-            let tenant = v1::Tenant { state: state.into(), labels, ..Default::default() };
-            let found = is_imported(&tenant, IMPORTED_FROM, "h:1/a", follows, is_closed);
-            assert_eq!(found, expected, "{state:?} {labelled:?} {follows} {is_closed}");
+            let tenant =
+                v1::Tenant { id: "t_1".to_owned(), state: state.into(), labels, ..Default::default() };
+            let found = is_imported(&tenant, IMPORTED_FROM, "h:1/a", follows, closed_for);
+            assert_eq!(found, expected, "{state:?} {labelled:?} {follows} {closed_for:?}");
         }
     }
 }

@@ -1,15 +1,11 @@
 //! Finds the tenants that came from a source database.
 
 use reeve_client::v1::{self, tenant::State};
+pub(super) use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF};
 use reeve_proto::paging;
 
 use crate::failure::Failure;
 use crate::session::Session;
-
-/// The label that names the source of an imported tenant.
-pub(super) const IMPORTED_FROM: &str = "imported-from";
-/// The label that names the source of a rehearsal.
-pub(super) const REHEARSAL_OF: &str = "rehearsal-of";
 
 pub(super) fn has_label(tenant: &v1::Tenant, label: &str, origin: &str) -> bool {
     tenant.labels.get(label).is_some_and(|value| value == origin)

@@ -4,14 +4,15 @@ use std::time::{Duration, SystemTime};
 
 use reeve_database::Error;
 use reeve_database::adoption::{self, Request};
+use reeve_database::roles::migrator;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, OldLogin};
 
-use super::Context;
 use super::migrate::{channel, checksum};
+use super::{Context, migration_role};
 use crate::external::External;
 
 const IN_USE: &str = "OLD_LOGIN_IN_USE";
@@ -53,7 +54,33 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&kept.warnings)))
 }
 
-/// The step `return_database`, and the undo of `take_over_database`.
+/// The step `return_database`.
+pub(super) async fn release(context: &Context<'_>) -> StepResult {
+    // A tenant must be able to leave even if its history or its channel cannot be read.
+    let warning = match follow_history(context).await {
+        Ok(()) => None,
+        Err(error) if error.is_permanent() => Some(format!(
+            "if your own tool has migrated the database since the adoption, check the grants of mapped roles: {error}"
+        )),
+        Err(error) => return Err(error),
+    };
+    Ok(give_back(context).await?.with_warnings(warning.as_slice()))
+}
+
+async fn follow_history(context: &Context<'_>) -> Result<(), Error> {
+    let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    // A tenant that is not in service may be half released already.
+    if !hosting.has_rules(tenant) {
+        return Ok(());
+    }
+    let channel = channel(context).await?;
+    adoption::catch_up(hosting.server(), tenant, context.progress).await?;
+    let mut session = migrator::open(hosting.server(), tenant).await?;
+    let result = adoption::follow_history(hosting.server(), &mut session, tenant, &channel).await;
+    migration_role::close(hosting, tenant, session, result).await
+}
+
+/// The undo of `take_over_database`.
 pub(super) async fn give_back(context: &Context<'_>) -> StepResult {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     external(context)?.admission().forget(tenant).await?;

@@ -224,7 +224,8 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::FinishCopy => (Tenant, NoProgress, Primary, true, Unused),
         // A busy table can delay this step for any time. With `Run`, cancelling the operation interrupts it.
         Goal::TakeOverDatabase => (Tenant, NoProgress, Primary, true, Run),
-        Goal::SealDatabase | Goal::ReturnDatabase => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::SealDatabase => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::ReturnDatabase => (Tenant, NoProgress, Primary, true, Read),
         Goal::Activate
         | Goal::Release
         | Goal::KeepDoors

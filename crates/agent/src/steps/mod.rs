@@ -137,7 +137,7 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
         Goal::RemoveCopy => Box::pin(relocate::remove_copy(context)),
         Goal::TakeOverDatabase => Box::pin(adoption::take_over(context)),
         Goal::SealDatabase => Box::pin(adoption::seal(context)),
-        Goal::ReturnDatabase => Box::pin(adoption::give_back(context)),
+        Goal::ReturnDatabase => Box::pin(adoption::release(context)),
         Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
         Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => Box::pin(backup::forward(context)),
         Goal::DropDatabase => Box::pin(database::mark_and_drop(context)),

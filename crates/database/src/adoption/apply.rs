@@ -22,7 +22,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4
 /// A lock timeout, a deadlock, and "tuple concurrently updated".
 const BUSY: [&str; 3] = ["55P03", "40P01", "XX000"];
 /// The object was dropped after it was listed.
-const GONE: [&str; 4] = ["42P01", "42883", "42704", "3F000"];
+pub(super) const GONE: [&str; 5] = ["42703", "42P01", "42883", "42704", "3F000"];
 /// How often the objects are listed and changed, if none is busy, before the changes count as having no effect.
 const ROUNDS_MAX: usize = 5;
 

@@ -56,6 +56,11 @@ const END_REFUSED: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_a
     WHERE datname = $1 AND backend_type IN ('client backend', 'walsender') AND usesysid NOT IN {our_roles} \
         AND NOT has_database_privilege(usesysid, datid, 'CONNECT')";
 
+/// Lists the roles that someone else has allowed to connect to the database `$1`.
+const ADMITTED_BY_OTHERS: &str = "SELECT DISTINCT rolname::text FROM pg_database d, aclexplode(datacl) a, pg_roles r \
+    WHERE datname = $1 AND d.oid IN {our_databases} AND a.privilege_type = 'CONNECT' AND r.oid = a.grantee \
+        AND r.oid NOT IN {our_roles} AND rolname <> session_user AND NOT rolsuper AND rolname !~ '^(t_[0-9a-f]{12}|pg_)'";
+
 /// A login from before the adoption that can connect to the tenant's database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OldLogin {
@@ -87,6 +92,27 @@ async fn list(server: &Server, query: &str) -> Result<Vec<(OldLogin, u32)>, Erro
 pub async fn end_old_sessions(server: &Server, tenants: &[String], all: bool) -> Result<u64, Error> {
     let ended = sqlx::query(server.fill(END_SESSIONS)).bind(tenants).bind(all).fetch_all(server).await?;
     Ok(ended.len() as u64)
+}
+
+/// Turns the roles that an administrator has allowed to connect to an unsealed database into old logins. A suspension
+/// then refuses them too, and a release keeps their privilege.
+pub(crate) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let query = sqlx::query_scalar(server.fill(ADMITTED_BY_OTHERS)).bind(server.database(tenant));
+    let roles: Vec<String> = query.fetch_all(server).await?;
+    if roles.is_empty() {
+        return Ok(());
+    }
+    let Some(mut record) = Record::read(server, tenant).await?.filter(|record| !record.is_sealed) else {
+        return Ok(());
+    };
+    roles.iter().for_each(|role| record.add_user(role));
+    let mut statements = vec![admission::lock(tenant), record.statement()?];
+    statements.extend(record.memberships(server, |role| roles.iter().any(|one| one == role)));
+    let database = quoted(&record.database);
+    statements.extend(
+        roles.iter().map(|role| format!("REVOKE CONNECT ON DATABASE {database} FROM {}", quoted(role))),
+    );
+    server.execute_ending_blockers("postgres", &statements).await
 }
 
 /// Refuses the tenant's old logins, and ends their sessions. Returns the logins that could connect until now.

@@ -11,10 +11,12 @@
 //! | `review`, `obstacles`, `history` | Find the obstacles, and describe the changes |
 //! | `record` | Keeps the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
+//! | `catch_up` | Follows what the old logins change afterwards |
 //! | `logins` | Lists the old logins, and seals the database |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
+mod catch_up;
 mod history;
 mod logins;
 mod objects;
@@ -27,12 +29,14 @@ mod review;
 mod survey;
 mod take_over;
 
+pub use self::catch_up::{catch_up, follow_history};
+pub(crate) use self::logins::enlist;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal};
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};
 pub use self::survey::databases;
-pub use self::take_over::{Kept, catch_up, follow_history, take_over};
+pub use self::take_over::{Kept, take_over};
 
 /// The error code for a database that cannot be adopted, or released, as it is.
 pub const REFUSED: &str = "ADOPTION_REFUSED";

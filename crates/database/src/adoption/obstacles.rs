@@ -49,6 +49,7 @@ pub(super) async fn find(
     obstacles.extend(of_members(server, found));
     obstacles.extend(of_privileged_owners(request, found));
     obstacles.extend(of_row_security(server, request, found));
+    obstacles.extend(of_search_path(request, found));
     obstacles.extend(of_properties(server, &found.survey));
     let rows: Vec<(String, String)> =
         sqlx::query_as(FORBIDDEN).bind(request.allowed_extensions).fetch_all(session).await?;
@@ -285,6 +286,33 @@ fn of_row_security(
         ));
     }
     obstacles
+}
+
+/// The tenant's roles have other names and no settings of their own, so they must not need either to find the tables.
+fn of_search_path(request: &Request<'_>, Found { survey, objects, renaming }: &Found) -> Option<String> {
+    if request.channel?.setup.set_search_path().is_some() {
+        return None;
+    }
+    let of_database = survey.properties.own_settings().find(|one| one.name == "search_path");
+    let has_objects = |schema: &Object| {
+        objects.iter().any(|one| one.is_content() && one.name.starts_with(&format!("{}.", schema.name)))
+    };
+    let mut schemas =
+        objects.iter().filter(|one| one.kind == Kind::Schema && one.name != "public" && has_objects(one));
+    let has_own_path =
+        of_database.is_none() && survey.is(renaming.owner(), |role| role.settings.contains("search_path"));
+    let is_hidden = |schema: &&Object| {
+        let is_of_user = renaming.owners.iter().any(|owner| [owner, &quoted(owner)].contains(&&schema.name));
+        has_own_path || is_of_user && of_database.is_none_or(|path| path.value.contains("$user"))
+    };
+    schemas.find(is_hidden).map(|schema| {
+        format!(
+            "{} may find the schema {} through its name or its own search_path, which the tenant's roles lack; \
+             name the schemas with `reeve schema push --default-schema` or `--search-path`",
+            renaming.owner(),
+            schema.name
+        )
+    })
 }
 
 /// A restore must be able to build a database like this one.

@@ -15,7 +15,7 @@ use reeve_domain::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::REFUSED;
-use super::objects::{Access, Defaults, Grant, Object};
+use super::objects::{Access, DATABASE_KEY, Defaults, Grant, Object};
 use super::renaming::Renaming;
 use super::survey::Properties;
 use crate::error::Error;
@@ -110,6 +110,16 @@ impl Record {
     fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
         let members = self.renaming.members.iter();
         members.flat_map(|(role, members)| members.iter().map(move |member| (role, member)))
+    }
+
+    /// Adds an old role, which a release then allows to connect.
+    pub fn add_user(&mut self, role: &str) {
+        self.renaming.members.entry(self.renaming.former()).or_default().insert(role.to_owned());
+        if let Some(mut access) = self.before(DATABASE_KEY).cloned() {
+            access.grants.push(Grant::of_role(role, "CONNECT"));
+            let index = self.index(&access);
+            self.objects.entry(DATABASE_KEY.to_owned()).and_modify(|(before, _)| *before = index);
+        }
     }
 
     /// Notes an object's owner and grants before it is taken over, unless that has begun.

@@ -194,6 +194,19 @@ impl Renaming {
         renamed.collect()
     }
 
+    /// Moves the grants of the roles that the channel maps to the tenant's roles, and changes nothing else.
+    pub fn remap(&self, object: &Object) -> Access {
+        let is_mapped = |role: &str| {
+            !self.is_owner(role) && (self.applications.contains(role) || self.readers.contains(role))
+        };
+        let grants =
+            object.access.grants.iter().flat_map(|grant| match grant.role().is_some_and(is_mapped) {
+                true => self.rename(object, grant),
+                false => vec![grant.clone()],
+            });
+        Access::new(&object.access.owner, grants)
+    }
+
     fn rename(&self, object: &Object, grant: &Grant) -> Vec<Grant> {
         let to = |role: String| Grant::of_role(&role, &grant.privilege);
         let Some(role) = grant.role() else {

@@ -132,7 +132,7 @@ impl Found {
     fn changes(&self, request: &Request<'_>, logins: &BTreeSet<String>) -> Vec<String> {
         let (survey, renaming) = (&self.survey, &self.renaming);
         let mut changes = vec![
-            "The tenant's roles become the owners. The former owner keeps its privileges, as their member"
+            "The tenant's roles become the owners. The former owner keeps its privileges on the objects, but can no longer alter the database itself"
                 .to_owned(),
             "The schema _reeve is added, with a record of the applied migrations".to_owned(),
         ];
@@ -173,6 +173,10 @@ impl Found {
                 warnings.push(format!("The tenant's logins do not get the settings of {name}: {names}"));
             }
         }
+        let mapped = some(renaming.grantees(&renaming.applications).chain(&renaming.readers).cloned());
+        if !mapped.is_empty() {
+            warnings.push(format!("A REVOKE from {mapped} will take effect only through a migration that Reeve applies or learns of"));
+        }
         let local = survey
             .properties
             .own_settings()
@@ -201,10 +205,11 @@ impl Found {
                     && !has_default(&defaults, role)
             });
             warnings.extend(left_out.map(|role| {
+                let writes = self.objects.iter().any(|one| one.access.privileges_of(role).contains("INSERT"));
                 format!(
                     "{role} keeps its grants, but gets none on the tables of later migrations. If it needs them, \
                      map it with `reeve schema push {}`",
-                    reeve_schema::roles::flag(role, "application")
+                    reeve_schema::roles::flag(role, if writes { "application" } else { "reader" })
                 )
             }));
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
-use reeve_proto::v1::LoadDatabase;
 use reeve_schema::Grants;
 use reeve_schema::roles::TENANT;
 use sqlx::{Connection, PgConnection};
@@ -93,47 +92,6 @@ pub async fn take_over(
     Ok(Kept { versions, locale: record.properties.icu_locale(), settings: settings.collect(), warnings })
 }
 
-/// Takes over the objects that an old login has created since the adoption, so that backups and migrations reach them.
-pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -> Result<(), Error> {
-    if !server.is_adopted(tenant) || !provision::exists(server, tenant).await? {
-        return Ok(());
-    }
-    let Some(mut record) = Record::read(server, tenant).await?.filter(|record| !record.is_sealed) else {
-        return Ok(());
-    };
-    let survey = survey(server, &record.database).await?;
-    let mut editor = Editor::open(server, &record.database, progress).await?;
-    if take_pending(&mut editor, &mut record, &survey).await? {
-        record.finish(&editor.objects().await?);
-        record.save(server).await?;
-    }
-    Ok(())
-}
-
-/// Adds to the ledger the migrations that the team's own tool has applied through an old login. `session` acts as the
-/// tenant's owner role.
-pub async fn follow_history(
-    server: &Server,
-    session: &mut PgConnection,
-    tenant: &TenantId,
-    channel: &Channel,
-) -> Result<(), Error> {
-    if !server.is_adopted(tenant)
-        || !Record::read(server, tenant).await?.is_some_and(|one| one.trusts_history)
-    {
-        return Ok(());
-    }
-    let order = LoadDatabase { allow_gaps: true, ..LoadDatabase::default() };
-    let ledger = Ledger::read(session).await?;
-    if ledger.interrupted().is_none()
-        && ledger.versions(&channel.versions)?.highest() > 0
-        && matches!(baseline::read(session, channel, &order).await?, baseline::Found::Files { .. })
-    {
-        baseline::record(session, channel, &order).await?;
-    }
-    Ok(())
-}
-
 /// Refuses a database that cannot be adopted. Otherwise saves the record, before anything changes.
 async fn begin(
     server: &Server,
@@ -164,7 +122,11 @@ pub(super) async fn survey(server: &Server, database: &str) -> Result<Survey, Er
 }
 
 /// Takes over the record's pending objects, and any that an old login has created. Returns whether there were any.
-async fn take_pending(editor: &mut Editor<'_>, record: &mut Record, survey: &Survey) -> Result<bool, Error> {
+pub(super) async fn take_pending(
+    editor: &mut Editor<'_>,
+    record: &mut Record,
+    survey: &Survey,
+) -> Result<bool, Error> {
     let objects = editor.objects().await?;
     let is_new = |object: &&Object| match object.kind {
         Kind::Policy => object

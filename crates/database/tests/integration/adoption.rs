@@ -188,6 +188,7 @@ async fn what_cannot_be_adopted_safely_is_refused_and_stays_unchanged() {
         ("CREATE POLICY p ON base TO app USING (true)", "--role app=application"),
         ("ALTER TABLE base ENABLE ROW LEVEL SECURITY", "would hide every row of public.base"),
         ("ALTER TABLE base ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY", "BYPASSRLS"),
+        ("CREATE SCHEMA AUTHORIZATION owner CREATE TABLE t ()", "may find the schema owner through its name"),
         ("CREATE EXTENSION hstore", "does not allow the extension hstore"),
         ("CREATE PUBLICATION feed FOR ALL TABLES", "would lose the publication feed"),
         ("SELECT lo_create(0)::text", "large objects"),
@@ -223,6 +224,51 @@ async fn a_group_of_several_customers_logins_lets_no_other_customer_in() {
     assert!(!can_connect(postgres, "stranger", "clinic").await);
 }
 
+#[tokio::test]
+async fn what_the_team_does_after_the_adoption_takes_effect() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    let (before, after) =
+        ("CREATE TABLE bed (); GRANT SELECT, DELETE ON bed TO app", "REVOKE DELETE ON public.bed FROM app");
+    let history = "CREATE TABLE schema_migrations (version text); INSERT INTO schema_migrations VALUES ('1')";
+    create(postgres, "clinic", &format!("REVOKE ALL ON DATABASE $db FROM PUBLIC; GRANT CONNECT ON DATABASE $db TO app; {before}; {history}")).await;
+    let mut channel =
+        channel(&Case { roles: &[("app", Role::Application)], before, after, ..Case::default() });
+    (channel.layout, channel.setup.layout) = (Layout::Dbmate, Layout::Dbmate);
+    (channel.versions[0].name, channel.versions[1].name) = ("1_before".to_owned(), "2_after".to_owned());
+    let (server, tenant) =
+        (&postgres.server, &adopt_at(postgres, "clinic", &channel, None).await.unwrap().id);
+
+    let by_the_tool =
+        format!("{after}; INSERT INTO public.schema_migrations VALUES ('2'); SELECT lo_create(7)::text");
+    as_role(postgres, "owner", "clinic", &by_the_tool).await.unwrap();
+    adoption::catch_up(server, tenant, &Progress::default()).await.unwrap();
+    let mut session = migrator::open(server, tenant).await.unwrap();
+    adoption::follow_history(server, &mut session, tenant, &channel).await.unwrap();
+    assert_eq!(
+        run(&mut session, "SELECT max(number)::text FROM _reeve.schema_migrations").await.unwrap(),
+        ["2"]
+    );
+    drop(session);
+    assert_eq!(
+        as_role(postgres, "app", "clinic", "DELETE FROM public.bed").await.unwrap_err().code(),
+        "42501"
+    );
+    as_role(postgres, tenant.as_str(), "clinic", "SELECT lo_get(7)::text").await.unwrap();
+
+    postgres.as_operator("GRANT CONNECT ON DATABASE clinic TO stranger").await;
+    for is_open in [false, true] {
+        admission::set(server, tenant, is_open).await.unwrap();
+        assert_eq!(can_connect(postgres, "stranger", "clinic").await, is_open);
+    }
+    release(postgres, tenant).await;
+    assert!(can_connect(postgres, "stranger", "clinic").await);
+    assert_eq!(
+        as_role(postgres, "app", "clinic", "DELETE FROM public.bed").await.unwrap_err().code(),
+        "42501"
+    );
+}
+
 fn channel(case: &Case) -> Channel {
     let mut setup = Setup::from(Layout::Numbered);
     setup.roles = RoleMap::default();
@@ -255,12 +301,21 @@ async fn create(postgres: &Postgres, database: &str, sql: &str) {
 }
 
 async fn adopt(postgres: &Postgres, database: &str, channel: &Channel) -> Result<TenantSpec, Error> {
+    adopt_at(postgres, database, channel, Some(1)).await
+}
+
+async fn adopt_at(
+    postgres: &Postgres,
+    database: &str,
+    channel: &Channel,
+    schema_version: Option<u32>,
+) -> Result<TenantSpec, Error> {
     let (server, tenant) = (&postgres.server, spec(TenantId::from_random(rand::random())));
     tenant_roles::create(server, &tenant, Slot::A, &verifier("unused")).await?;
     let request = Request {
         database,
         channel: Some(channel),
-        schema_version: Some(1),
+        schema_version,
         settings: &tenant.database_settings,
         large_objects: false,
         allowed_extensions: &["plpgsql".to_owned(), "citext".to_owned()],

@@ -40,7 +40,8 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     let request = v1::SuspendTenantRequest {
         request_id: session.request_id(),
         tenant: tenant.id,
-        etag: tenant.etag,
+        // A change since the tenant was read, such as a finished migration, is no reason to leave it open.
+        etag: String::new(),
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };

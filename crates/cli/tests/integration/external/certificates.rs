@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::provider::{self, ExternalAddress, Provider};
@@ -11,10 +11,10 @@ use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::life_cycle::write;
+use super::pool::{POOL_PASSWORD, start_pool};
 use super::{Channel, PATIENT, TIMEOUT};
 
 const NEW: &str = "openssl req -x509 -newkey rsa:2048 -nodes";
-const POOL_PASSWORD: &str = "of-the-pool";
 
 fn folder(provider: &Provider) -> Result<PathBuf> {
     Ok(provider.address().ca_file.parent().context("no folder")?.to_owned())
@@ -76,18 +76,8 @@ async fn each_kind_of_certificate_serves_a_tenant_and_only_its_own_ca_is_trusted
     app.expect("url nameless --read-only --reason test", 0, &["sslmode=verify-ca"])?;
     app.expect("group get nameless", 0, &["verified by its CA alone"])?;
 
-    let token = app.admin.json("enrollment-token create --name pool", 0)?;
     let (port, identity) = (free_ports(1)?[0], tempfile::tempdir()?);
-    let pool = tokio::process::Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(["pool", "--listen", &port.to_string(), "--set", "query_wait_timeout=3"])
-        .env("REEVE_NODES", fleet.addresses().join(","))
-        .env("REEVE_IDENTITY", identity.path().join("identity"))
-        .env("REEVE_JOIN_TOKEN", token["token"].as_str().context("no token")?)
-        .env("REEVE_POOL_PASSWORD", POOL_PASSWORD)
-        .env_remove("REEVE_CONTEXT")
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
+    let pool = start_pool(&app, &fleet, port, identity.path())?;
     for name in names {
         until("a read through the pool", TIMEOUT, async || read_through_pool(port, name).await.map(Some))
             .await?;

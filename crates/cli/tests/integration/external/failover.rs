@@ -2,7 +2,7 @@
 //! replica, or runs a later major version of PostgreSQL.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::life_cycle::{NO_CONNECT, at_port, expect_names, is_ended, is_refused, kept_login, write};
+use super::pool::{POOL_PASSWORD, start_pool};
 use super::{AGENT, Channel, GROUP, OWN_REGION, PATIENT, REGION, TIMEOUT};
 use crate::backups::fixture::Failpoints;
 
@@ -183,21 +184,11 @@ async fn the_pool_refuses_a_standby_and_leaves_the_former_primary_at_the_same_ad
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.onboard(REGION, &["pooled"]).await?;
     wait_replayed(&provider).await?;
-    let token = app.admin.json("enrollment-token create --name pool", 0)?;
     let (port, identity) = (free_ports(1)?[0], tempfile::tempdir()?);
-    let pool = tokio::process::Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(["pool", "--listen", &port.to_string(), "--set", "query_wait_timeout=3"])
-        .env("REEVE_NODES", fleet.addresses().join(","))
-        .env("REEVE_IDENTITY", identity.path().join("identity"))
-        .env("REEVE_JOIN_TOKEN", token["token"].as_str().context("no token")?)
-        .env("REEVE_POOL_PASSWORD", "of-the-pool")
-        .env_remove("REEVE_CONTEXT")
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
+    let pool = start_pool(&app, &fleet, port, identity.path())?;
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port);
     let options =
-        options.username("app").password("of-the-pool").database("pooled").ssl_mode(PgSslMode::Disable);
+        options.username("app").password(POOL_PASSWORD).database("pooled").ssl_mode(PgSslMode::Disable);
     // Returns a session through the pool, if it is on the server with this port.
     let session_on = async |server: u16| -> Result<Option<sqlx::PgConnection>> {
         let mut session = options.connect().await?;

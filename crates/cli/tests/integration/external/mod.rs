@@ -10,6 +10,7 @@ mod join;
 mod life_cycle;
 mod outages;
 mod patroni;
+mod pool;
 mod provider_copy;
 mod recipes;
 mod refusals;

@@ -119,6 +119,13 @@ impl Restore<'_> {
             // Clear Reeve's default privileges, because the dump's grants assume PostgreSQL's own defaults.
             sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults())).execute(&mut sessions[0]).await?;
         }
+        if self.is_backup() && self.server.is_adopted(tenant) {
+            // The dump leaves out PostgreSQL's default grant on this schema, on which the old logins may rely.
+            let group = Ident::of(tenant).quoted();
+            let defaults =
+                format!("GRANT USAGE ON SCHEMA public TO PUBLIC; REVOKE ALL ON SCHEMA public FROM {group}");
+            sqlx::raw_sql(sqlx::AssertSqlSafe(defaults)).execute(&mut sessions[0]).await?;
+        }
         self.create_extensions(&mut sessions[0], &entries, differences).await?;
         let mut script = Script {
             path: SearchPath::read(&mut sessions[0], &entries).await?,

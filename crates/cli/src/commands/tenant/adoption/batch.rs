@@ -121,6 +121,8 @@ impl Batch<'_> {
             return Err(Failure::new(Exit::TimedOut, what, "").fix("`reeve op ls` shows it"));
         };
         let ended = ended?;
+        // The check before the operation may have given the same warnings.
+        row.warnings.retain(|warning| !ended.warnings.contains(warning));
         row.warnings.extend(ended.warnings.iter().cloned());
         wait::verdict(&ended, ExpectedOutcome::Done).map_err(|failure| match failure.exit {
             // Leave the operation's id out, so that equal failures of several rows are grouped.

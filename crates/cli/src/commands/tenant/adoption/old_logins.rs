@@ -64,7 +64,7 @@ impl Adoption {
     }
 
     pub(crate) fn facts(&self) -> [(&'static str, String); 3] {
-        let login = |login: &OldLogin| format!("{}, last seen {}", login.label(), login.last_seen());
+        let login = |login: &OldLogin| format!("{}, last seen: {}", login.label(), login.last_seen());
         let logins = match &self.old_logins {
             Some(logins) if logins.is_empty() => "none".to_owned(),
             Some(logins) => logins.iter().map(login).collect::<Vec<_>>().join("\n"),

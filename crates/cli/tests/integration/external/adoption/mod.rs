@@ -45,7 +45,7 @@ async fn databases_are_adopted_sealed_and_released() -> Result<()> {
     expect_names(&app, "hue", "An Binh").await?;
 
     app.eventually("tenant get hue", |tenant| tenant["adoption"]["old_logins"][0]["in_use"] == true).await?;
-    app.expect("tenant status hue", 0, &["database shop_hue", "sealed no", "app, last seen now"])?;
+    app.expect("tenant status hue", 0, &["database shop_hue", "sealed no", "app, last seen: now"])?;
     app.expect("tenant seal hue", 4, &["the old login app was in use", "--force"])?;
     sqlx::raw_sql("SELECT 1").execute(&mut session).await?;
     app.expect("tenant seal hue --force", 0, &["1 sealed"])?;

@@ -88,6 +88,8 @@ async fn is_migrated(app: &Channel<'_>, team: Team<'_>) -> Result<()> {
 async fn is_backed_up_and_restored(external: &External, app: &Channel<'_>, team: Team<'_>) -> Result<()> {
     let rules = "[tables.\"public.patient\"]\nid = \"keep\"\nname = { constant = \"masked\" }\n\
                  [tables.\"public.ward\"]\nid = \"keep\"\n";
+    // Old logins may find the tables through PostgreSQL's default grant on their schema, which no dump holds.
+    let of_public = "SELECT has_schema_privilege('public', 'public', 'USAGE')::text";
     app.expect("backup create hue", 0, &[])?;
     app.expect("backup verify hue --drill", 0, &[])?;
     app.write(&[(".mask.toml", rules)])?;
@@ -101,6 +103,7 @@ async fn is_backed_up_and_restored(external: &External, app: &Channel<'_>, team:
         app.expect(&format!("{command} --confirm hue"), 0, &[])?;
         expect_names(app, "hue", names).await?;
         team.expect(APP, DATABASE, NAMES, names).await.context(command)?;
+        team.expect(APP, DATABASE, of_public, "true").await.context(command)?;
     }
 
     // The backup must also hold a table that the old login has created since the adoption.

@@ -134,6 +134,8 @@ fn report() -> RpcSpec {
             ("report.invalid_indexes.*", ANY),
             ("report.statements_cleared.*", ANY),
             ("report.database_taken_over.*", ANY),
+            ("report.source_closed.*", ANY),
+            ("report.streams_marked.*", ANY),
         ],
     }
 }

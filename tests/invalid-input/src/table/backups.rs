@@ -96,6 +96,8 @@ fn move_options() -> Fields {
         ("options", FieldKind::Part(None)),
         ("options.offline", ANY),
         ("options.online_only", ANY),
+        ("options.allow_major_upgrade", ANY),
+        ("options.allow_no_pitr", ANY),
         (
             "options.max_pause",
             FieldKind::Length(|seconds, nanos| {

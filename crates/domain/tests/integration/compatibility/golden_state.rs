@@ -160,8 +160,9 @@ fn busy() -> State {
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
-    // Clear `identities`, because the golden files are older than that field. The log in `replay.rs` covers it.
+    // Clear these fields, because the golden files are older than they are. The log in `replay.rs` covers them.
     world.state.identities = Default::default();
+    world.state.location_history = Default::default();
     world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
 }

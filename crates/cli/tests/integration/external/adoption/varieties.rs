@@ -91,7 +91,7 @@ const VARIETIES: [Variety; 9] = [
         owner: "migrator",
         sql: &[
             FOR_WEB,
-            "CREATE TABLE salary AS SELECT 7 AS amount; \
+            "CREATE TABLE salary AS SELECT 7 AS amount; GRANT SELECT ON patient TO reports; \
              CREATE FUNCTION total() RETURNS bigint LANGUAGE sql SECURITY DEFINER SET search_path = public \
                  AS 'SELECT sum(amount) FROM salary'; \
              REVOKE ALL ON FUNCTION total FROM PUBLIC; GRANT EXECUTE ON FUNCTION total TO web;",

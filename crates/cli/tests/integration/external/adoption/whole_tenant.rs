@@ -65,7 +65,7 @@ fn succeeds(command: &mut Command, text: &str) -> Result<String> {
 async fn is_found_and_observed(app: &Channel<'_>, team: Team<'_>) -> Result<()> {
     expect_names(app, "hue", "An").await?;
     app.expect("resolve hue.example", 0, &[DATABASE])?;
-    app.expect("url hue", 0, &["/Clinic%20A-1"])?;
+    app.expect("url hue --read-only --reason test", 0, &["/Clinic%20A-1"])?;
     app.eventually("tenant status hue", |status| status["health"]["vitals"]["size_bytes"].is_u64()).await?;
 
     let mut session = team.connect(APP, DATABASE).await?;

@@ -33,7 +33,9 @@ async fn an_outbox_stream_delivers_every_committed_event_through_ten_moves() -> 
     }
     writer.commits_more().await?;
     outbox.expect_all(&writer.stop().await?).await?;
-    ensure!(app.admin.json("cdc status hue", 0)?["generation"] == 1);
+    // The state is unknown until the new group's agent has reported once.
+    app.eventually("cdc status hue", |status| status["state"] == "streaming" && status["generation"] == 1)
+        .await?;
     app.expect("isolation scan hue", 0, &[])?;
     drop(outbox);
     external.fleet.shutdown().await

@@ -106,6 +106,7 @@ pub(crate) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Err
         return Ok(());
     };
     roles.iter().for_each(|role| record.add_user(role));
+    record.follow_renames(server).await?;
     let mut statements = vec![admission::lock(tenant), record.statement()?];
     statements.extend(record.memberships(server, |role| roles.iter().any(|one| one == role)));
     let database = quoted(&record.database);

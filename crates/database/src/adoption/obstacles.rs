@@ -316,7 +316,7 @@ fn of_search_path(request: &Request<'_>, Found { survey, objects, renaming }: &F
 }
 
 /// A restore must be able to build a database like this one.
-fn of_properties(server: &Server, survey: &Survey) -> Vec<String> {
+pub(super) fn of_properties(server: &Server, survey: &Survey) -> Vec<String> {
     let (account, encoding) = (quoted(&server.connector().account), &survey.properties.encoding);
     let mut obstacles = BTreeSet::new();
     if encoding != "UTF8" {
@@ -324,17 +324,23 @@ fn of_properties(server: &Server, survey: &Survey) -> Vec<String> {
     }
     for setting in &survey.properties.settings {
         let name = &setting.name;
-        if !setting.can_be_set {
+        if !setting.is_unprivileged && !setting.is_granted {
             obstacles.insert(format!(
                 "A restore would lose the setting {name}; run GRANT SET ON PARAMETER {name} TO {account}"
             ));
         }
-        if let Some(role) = setting.role.as_ref().filter(|role| !survey.is(role, |role| role.is_usable)) {
-            obstacles.insert(format!(
-                "A restore would lose the settings that {role} has in the database; run GRANT {} TO {account}",
-                quoted(role)
-            ));
-        }
+        let Some(role) = &setting.role else {
+            continue;
+        };
+        let option = match setting.is_unprivileged {
+            true if !survey.is(role, |role| role.is_usable) => "",
+            false if !survey.is(role, |role| role.can_be_altered) => " WITH ADMIN OPTION",
+            _ => continue,
+        };
+        obstacles.insert(format!(
+            "A restore would lose the settings that {role} has in the database; run GRANT {} TO {account}{option}",
+            quoted(role)
+        ));
     }
     obstacles.into_iter().collect()
 }

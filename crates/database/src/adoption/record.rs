@@ -9,13 +9,13 @@
 //! {…}                              everything else, as JSON
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::REFUSED;
-use super::objects::{Access, DATABASE_KEY, Defaults, Grant, Object};
+use super::objects::{Access, DATABASE_KEY, Defaults, Grant, Grantee, Object};
 use super::renaming::Renaming;
 use super::survey::Properties;
 use crate::error::Error;
@@ -25,6 +25,7 @@ use crate::server::{Server, Statement};
 const START: &str = "reeve adoption 1 ";
 const READ: &str =
     "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1 AND oid IN {our_roles}";
+const ROLES: &str = "SELECT rolname::text, oid::bigint FROM pg_roles WHERE rolname::text = ANY ($1) OR oid::bigint = ANY ($2)";
 
 /// [`Defaults`] as a list, because a key in JSON must be text.
 type DefaultsList = Vec<((String, String), Vec<Grant>)>;
@@ -48,6 +49,8 @@ pub(super) struct Record {
     /// By `Object::key`: the indexes into `accesses` before and right after the adoption. The second is `None` while
     /// the object is being taken over.
     objects: BTreeMap<String, (usize, Option<usize>)>,
+    /// The OID of each role that the record names, by which a renamed role is recognised.
+    role_ids: BTreeMap<String, i64>,
 }
 
 impl Record {
@@ -63,6 +66,7 @@ impl Record {
             adopted_defaults: None,
             accesses: Vec::new(),
             objects: BTreeMap::new(),
+            role_ids: BTreeMap::new(),
         }
     }
 
@@ -76,7 +80,7 @@ impl Record {
         };
         let json = comment.strip_prefix(START).and_then(|rest| rest.splitn(3, '\n').nth(2));
         let record = json.and_then(|json| serde_json::from_str::<Record>(json).ok());
-        let record = record.filter(|record| record.renaming.tenant == *tenant).ok_or_else(|| {
+        let mut record = record.filter(|record| record.renaming.tenant == *tenant).ok_or_else(|| {
             let why = format!(
                 "the comment on role {} is not a record of the adoption that this agent can read; it was edited, or \
                  a later release wrote it",
@@ -84,11 +88,58 @@ impl Record {
             );
             Error::permanent(REFUSED, why)
         })?;
+        record.follow_renames(server).await?;
         Ok(Some(record))
     }
 
-    pub async fn save(&self, server: &Server) -> Result<(), Error> {
+    pub async fn save(&mut self, server: &Server) -> Result<(), Error> {
+        self.follow_renames(server).await?;
         server.in_one_transaction("postgres", &[self.statement()?]).await
+    }
+
+    /// Gives each role its current name, and notes the OIDs of the roles that are new in the record.
+    pub async fn follow_renames(&mut self, server: &Server) -> Result<(), Error> {
+        let former = self.renaming.former();
+        let mut names = BTreeSet::from([former.clone()]);
+        self.edit_roles(|name| names.extend([name.clone()]));
+        let ids = Vec::from_iter(self.role_ids.values().copied());
+        let found: Vec<(String, i64)> =
+            sqlx::query_as(ROLES).bind(Vec::from_iter(names)).bind(ids).fetch_all(server).await?;
+        let found = BTreeMap::from_iter(found);
+        // On a server that was rebuilt from a dump, the recorded OIDs belong to other roles.
+        if self.role_ids.get(&former) != found.get(&former) {
+            self.role_ids.clear();
+        }
+        let known = std::mem::take(&mut self.role_ids);
+        let mut role_ids = BTreeMap::from_iter(found.get(&former).map(|id| (former, *id)));
+        self.edit_roles(|name| {
+            if let Some((current, _)) = found.iter().find(|(_, id)| known.get(name.as_str()) == Some(*id)) {
+                name.clone_from(current);
+            }
+            role_ids.extend(found.get(name.as_str()).map(|id| (name.clone(), *id)));
+        });
+        self.role_ids = role_ids;
+        Ok(())
+    }
+
+    /// Calls `edit` for each place that names a role.
+    fn edit_roles(&mut self, mut edit: impl FnMut(&mut String)) {
+        let Renaming { owners, applications, readers, unneeded, members, .. } = &mut self.renaming;
+        for set in [applications, readers, unneeded].into_iter().chain(members.values_mut()) {
+            let mut names = Vec::from_iter(std::mem::take(set));
+            names.iter_mut().for_each(&mut edit);
+            set.extend(names);
+        }
+        owners.iter_mut().for_each(&mut edit);
+        self.properties.settings.iter_mut().filter_map(|one| one.role.as_mut()).for_each(&mut edit);
+        self.accesses.iter_mut().for_each(|access| edit(&mut access.owner));
+        let defaults = self.defaults.iter_mut().chain(self.adopted_defaults.iter_mut().flatten());
+        let of_objects = self.accesses.iter_mut().map(|access| &mut access.grants);
+        for grant in defaults.map(|(_, grants)| grants).chain(of_objects).flatten() {
+            if let Grantee::Role(name) = &mut grant.to {
+                edit(name);
+            }
+        }
     }
 
     /// The statement that saves the record.

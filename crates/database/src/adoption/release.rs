@@ -21,6 +21,8 @@ const END_TENANTS_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 5000) FROM 
     WHERE datname = $1 AND usesysid IN {our_roles}";
 const REPLACED_DATABASES: &str = "SELECT datname::text FROM pg_database \
     WHERE datname ~ ('^' || $1 || '_(old|new)_[0-9a-f]{16}$') AND oid IN {our_databases}";
+const RENAMED_DATABASE: &str = "SELECT datname::text FROM pg_database, aclexplode(datacl) a \
+    WHERE a.grantee = to_regrole($1 || '_ddl') AND NOT starts_with(datname, $1)";
 /// The statements that drop the schema `_reeve`. Without `CASCADE`, they cannot drop a view that the team has built
 /// on it.
 const DROP_REEVE: &str = "SELECT statement FROM pg_namespace n, LATERAL (
@@ -49,12 +51,28 @@ pub async fn release(server: &Server, tenant: &TenantId, progress: &Progress) ->
             give_back(&mut editor, &record, &survey).await?;
             warnings.extend(give_back_replaced(server, &record).await?);
         }
-        None => warnings.push(format!("the server has no database {}", record.database)),
+        None => {
+            check_not_renamed(server, &record).await?;
+            warnings.push(format!("the server has no database {}", record.database));
+        }
     }
     let forget = format!("COMMENT ON ROLE {} IS NULL", quoted(&record.renaming.former()));
     server.in_one_transaction("postgres", &[forget]).await?;
     server.note_adopted(tenant, None);
     Ok(warnings)
+}
+
+async fn check_not_renamed(server: &Server, record: &Record) -> Result<(), Error> {
+    let query = sqlx::query_scalar(RENAMED_DATABASE).bind(record.renaming.tenant.as_str());
+    let Some(name): Option<String> = query.fetch_optional(server).await? else {
+        return Ok(());
+    };
+    let why = format!(
+        "the tenant's database was renamed; run ALTER DATABASE {} RENAME TO {}, and rename it after the release",
+        quoted(&name),
+        quoted(&record.database)
+    );
+    Err(Error::permanent(REFUSED, why))
 }
 
 /// Fails, before anything changes, if the agent cannot make a former owner the owner again.

@@ -2,8 +2,10 @@
 
 use reeve_domain::TenantId;
 
+use super::REFUSED;
 use super::apply::Editor;
 use super::objects::{Access, DATABASE_KEY, Kind, Object, defaults_of, set_defaults};
+use super::obstacles::of_properties;
 use super::record::Record;
 use super::survey::{Properties, Survey};
 use super::take_over::survey;
@@ -13,6 +15,8 @@ use crate::provision;
 use crate::server::Server;
 
 /// For an adopted tenant, the options of `CREATE DATABASE` that follow `TEMPLATE template0`.
+///
+/// Fails if the agent could not copy the database's settings, so that a drill does not pass where a restore would fail.
 pub async fn create_options(server: &Server, tenant: &TenantId) -> Result<Option<String>, Error> {
     Ok(read(server, tenant).await?.map(|(_, properties)| properties.create_options()))
 }
@@ -63,6 +67,10 @@ async fn read(server: &Server, tenant: &TenantId) -> Result<Option<(Record, Prop
         true => Survey::read(server, &record.database).await?,
         false => None,
     };
+    let obstacles = live.as_ref().map(|live| of_properties(server, live)).unwrap_or_default();
+    if !obstacles.is_empty() {
+        return Err(Error::permanent(REFUSED, obstacles.join(". ")));
+    }
     let properties = live.map_or_else(|| record.properties.clone(), |live| live.properties);
     Ok(Some((record, properties)))
 }

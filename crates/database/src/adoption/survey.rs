@@ -48,8 +48,10 @@ pub(super) struct Setting {
     pub role: Option<String>,
     pub name: String,
     pub value: String,
-    /// Whether the agent's account may set this parameter.
-    pub can_be_set: bool,
+    /// Whether any role may store a value for this parameter. That is not so for a custom one, such as `app.org`.
+    pub is_unprivileged: bool,
+    /// Whether the agent's account has the privilege `SET` on this parameter.
+    pub is_granted: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -64,6 +66,8 @@ pub(super) struct Role {
     pub has_session: bool,
     /// Whether the agent's account has this role's privileges, and can make it an owner.
     pub is_usable: bool,
+    /// Whether the agent's account may run `ALTER ROLE` on this role.
+    pub can_be_altered: bool,
     /// The names of the role's own settings that apply in the database.
     pub settings: BTreeSet<String>,
     /// Its direct and indirect memberships. Those of the agent's account are left out.
@@ -156,9 +160,10 @@ impl Setting {
         let (database, name, value) = (quoted(database), quoted(&self.name), literal(&self.value));
         let target = match &self.role {
             // A member of a role may not alter that role, but the role may change its own settings.
-            Some(role) => {
+            Some(role) if self.is_unprivileged => {
                 format!("SET LOCAL ROLE {}; ALTER ROLE CURRENT_USER IN DATABASE {database}", quoted(role))
             }
+            Some(role) => format!("ALTER ROLE {} IN DATABASE {database}", quoted(role)),
             None => format!("ALTER DATABASE {database}"),
         };
         match self.name.as_str() {

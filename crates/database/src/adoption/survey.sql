@@ -19,8 +19,8 @@ SELECT json_build_object(
     'is_open_to_public', has_database_privilege('public', d.oid, 'CONNECT'),
     'is_open_to_account', has_database_privilege(d.oid, 'CONNECT'),
     'settings', ARRAY(SELECT json_build_object('role', pg_get_userbyid(nullif(s.role, 0)), 'name', s.name, 'value', s.value,
-            'can_be_set', has_parameter_privilege(s.name, 'SET')
-                OR lower(s.name) IN (SELECT lower(name) FROM pg_settings WHERE context = 'user' UNION SELECT 'role'))
+            'is_unprivileged', lower(s.name) IN (SELECT lower(name) FROM pg_settings WHERE context = 'user' UNION SELECT 'role'),
+            'is_granted', has_parameter_privilege(s.name, 'SET'))
         FROM settings s WHERE s.setdatabase = d.oid AND (s.role = 0 OR s.role IN (SELECT oid FROM others))),
     'roles', (SELECT json_object_agg(r.rolname, json_build_object(
             'can_log_in', r.rolcanlogin, 'is_superuser', r.rolsuper, 'is_account', r.rolname = session_user,
@@ -30,6 +30,8 @@ SELECT json_build_object(
             'has_session', r.oid IN (SELECT usesysid FROM pg_stat_activity WHERE datid = d.oid AND usesysid IS NOT NULL),
             'is_usable', pg_has_role(r.oid, 'USAGE') AND pg_has_role(r.oid,
                 CASE WHEN current_setting('server_version_num')::integer >= 160000 THEN 'SET' ELSE 'MEMBER' END),
+            'can_be_altered', current_setting('is_superuser')::boolean OR r.rolname = session_user OR NOT r.rolsuper
+                AND (current_setting('server_version_num')::integer < 160000 OR pg_has_role(r.oid, 'MEMBER WITH ADMIN OPTION')),
             'settings', ARRAY(SELECT name FROM settings s WHERE s.role = r.oid AND s.setdatabase IN (0, d.oid)),
             'member_of', coalesce(m.roles, '{}')))
         FROM others r LEFT JOIN (SELECT member, array_agg(pg_get_userbyid(role)) AS roles FROM memberships GROUP BY 1) m

@@ -269,6 +269,46 @@ async fn what_the_team_does_after_the_adoption_takes_effect() {
     );
 }
 
+#[tokio::test]
+async fn a_release_follows_renamed_roles_and_refuses_a_renamed_database() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    let case = &cases()[1];
+    for database in ["clinic", "twin"] {
+        create(postgres, database, &format!("{}; {}", case.by_hand, case.before)).await;
+    }
+    let tenant = &adopt(postgres, "clinic", &channel(case)).await.unwrap().id;
+    // Another role takes the application's former name.
+    let renames =
+        "ALTER ROLE owner RENAME TO keeper; ALTER ROLE app RENAME TO web; ALTER ROLE stranger RENAME TO app";
+    postgres.as_operator(&format!("{renames}; ALTER DATABASE clinic RENAME TO elsewhere")).await;
+    let refusal = adoption::release(&postgres.server, tenant, &Progress::default()).await.unwrap_err();
+    assert!(refusal.to_string().contains(r#"ALTER DATABASE "elsewhere" RENAME TO "clinic""#), "{refusal}");
+    postgres.as_operator("ALTER DATABASE elsewhere RENAME TO clinic").await;
+    release(postgres, tenant).await;
+    assert_eq!(dump(postgres, "clinic").await, dump(postgres, "twin").await);
+}
+
+#[tokio::test]
+async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    for database in ["clinic", "incoming"] {
+        create(postgres, database, "CREATE TABLE bed (); GRANT SELECT ON bed TO app").await;
+    }
+    let server = &postgres.server;
+    let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
+    postgres.as_operator("ALTER ROLE app IN DATABASE clinic SET app.org = 'a'").await;
+    let refusal = adoption::create_options(server, tenant).await.unwrap_err().to_string();
+    for obstacle in refusal.split(". ") {
+        postgres.as_operator(obstacle.split_once("; run ").unwrap().1).await;
+    }
+    adoption::prepare_swap(server, tenant, "incoming").await.unwrap();
+    let copied = "SELECT setconfig::text FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
+        WHERE datname = 'incoming' AND setrole = 'app'::regrole";
+    assert_eq!(as_role(postgres, "owner", "clinic", copied).await.unwrap(), ["{app.org=a}"]);
+}
+
 fn channel(case: &Case) -> Channel {
     let mut setup = Setup::from(Layout::Numbered);
     setup.roles = RoleMap::default();

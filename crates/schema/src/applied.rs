@@ -192,7 +192,7 @@ fn read(
     let rows = reader.last_rows(rows);
     if let Some(failed) = rows.iter().find(|row| row.state == "failed") {
         return Err(Mismatch::Other(format!(
-            "its migration {} failed, and may be half-applied. Resolve that with {layout} and import again",
+            "its migration {} failed, and may be half-applied. Resolve that with {layout} and try again",
             names([&failed.key])
         )));
     }
@@ -208,7 +208,7 @@ fn read(
     if floor.is_some() && !rows.is_empty() {
         if !rows.iter().any(has_reached) {
             return Err(Mismatch::Other(format!(
-                "it is older than {}, the channel's first version. Migrate it to that version with Flyway and import again",
+                "it is older than {}, the channel's first version. Migrate it to that version with Flyway and try again",
                 versions[0].name
             )));
         }
@@ -290,7 +290,7 @@ impl Reader<'_> {
             if !is_squashed && !is_of_baseline {
                 return Err(Mismatch::Other(format!(
                     "its version {} is named {}, but the channel's is {name}. If they are different migrations, \
-                     delete that row from the source's history table and import again; the next migration then runs \
+                     delete that row from the source's history table and try again; the next migration then runs \
                      {name}. If they are the same, put the channel's name into the row",
                     names([&row.key]),
                     names([other]),
@@ -415,7 +415,7 @@ fn number(key: &str) -> Version {
 
 fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
     Mismatch::Other(format!(
-        "it has {}, which the channel lacks. Push the missing migrations and import again",
+        "it has {}, which the channel lacks. Push the missing migrations and try again",
         names(keys)
     ))
 }

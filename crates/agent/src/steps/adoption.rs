@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use reeve_database::Error;
 use reeve_database::adoption::{self, Request};
 use reeve_database::roles::migrator;
+use reeve_database::schema::baseline;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -56,10 +57,10 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
 
 /// The step `return_database`.
 pub(super) async fn release(context: &Context<'_>) -> StepResult {
-    // A tenant must be able to leave even if its history or its channel cannot be read.
+    // A tenant must be able to leave even if its channel cannot be read.
     let warning = match follow_history(context).await {
         Ok(()) => None,
-        Err(error) if error.is_permanent() => Some(format!(
+        Err(error) if error.is_permanent() && error.code() != baseline::UNKNOWN => Some(format!(
             "if your own tool has migrated the database since the adoption, check the grants of mapped roles: {error}"
         )),
         Err(error) => return Err(error),
@@ -76,7 +77,7 @@ async fn follow_history(context: &Context<'_>) -> Result<(), Error> {
     let channel = channel(context).await?;
     adoption::catch_up(hosting.server(), tenant, context.progress).await?;
     let mut session = migrator::open(hosting.server(), tenant).await?;
-    let result = adoption::follow_history(hosting.server(), &mut session, tenant, &channel).await;
+    let result = adoption::follow_history_for_release(hosting.server(), &mut session, tenant, &channel).await;
     migration_role::close(hosting, tenant, session, result).await
 }
 

@@ -9,6 +9,7 @@ use sqlx::PgConnection;
 use super::apply::{Editor, GONE};
 use super::logins::enlist;
 use super::record::Record;
+use super::review::some;
 use super::take_over::{survey, take_pending};
 use crate::error::Error;
 use crate::identifiers::{literal, tenants_own};
@@ -91,6 +92,30 @@ pub async fn follow_history(
         }
     }
     baseline::record(session, channel, &order).await
+}
+
+/// [`follow_history`] for a release. If the history does not match the channel, this fails with [`baseline::UNKNOWN`],
+/// unless no role is mapped: the release would give a mapped role the grants that an unknown migration has revoked.
+pub async fn follow_history_for_release(
+    server: &Server,
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    channel: &Channel,
+) -> Result<(), Error> {
+    match follow_history(server, session, tenant, channel).await {
+        Err(error) if error.code() == baseline::UNKNOWN => {}
+        result => return result,
+    }
+    let record = Record::read(server, tenant).await?;
+    let mapped = some(record.iter().flat_map(|record| record.renaming.mapped()).cloned());
+    if mapped.is_empty() {
+        return Ok(());
+    }
+    let why = format!(
+        "your tool's migration history does not match the channel, so a REVOKE from {mapped} could be lost; push the \
+         migrations that your tool has applied, resolve any that failed, and retry the operation"
+    );
+    Err(Error::permanent(baseline::UNKNOWN, why))
 }
 
 fn changes_mapped_grants(sql: &str) -> bool {

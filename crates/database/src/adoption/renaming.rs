@@ -116,6 +116,11 @@ impl Renaming {
         roles.iter().filter(|role| !self.is_owner(role))
     }
 
+    /// The old roles whose grants go to a tenant's role.
+    pub fn mapped(&self) -> impl Iterator<Item = &String> {
+        self.grantees(&self.applications).chain(&self.readers)
+    }
+
     /// The tenant's role that replaces an old role in policies.
     pub fn in_policies(&self, role: &str) -> Option<String> {
         match role {

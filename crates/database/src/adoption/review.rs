@@ -10,7 +10,7 @@ use reeve_schema::{Layout, Setup};
 use super::objects::{self, Grant, Kind, Object};
 use super::renaming::Renaming;
 use super::survey::Survey;
-use super::take_over::{has_default, unlisted_applications};
+use super::take_over::{has_default, states_grants, unlisted_applications};
 use super::{history, obstacles};
 use crate::error::Error;
 use crate::schema::Channel;
@@ -136,7 +136,7 @@ impl Found {
                 .to_owned(),
             "The schema _reeve is added, with a record of the applied migrations".to_owned(),
         ];
-        let mapped = renaming.grantees(&renaming.applications).chain(&renaming.readers);
+        let mapped = renaming.mapped();
         changes.extend(
             mapped.map(|role| {
                 format!("The grants and policies of {role} go to a tenant's role, which it joins")
@@ -173,7 +173,7 @@ impl Found {
                 warnings.push(format!("The tenant's logins do not get the settings of {name}: {names}"));
             }
         }
-        let mapped = some(renaming.grantees(&renaming.applications).chain(&renaming.readers).cloned());
+        let mapped = some(renaming.mapped().cloned());
         if !mapped.is_empty() {
             warnings.push(format!("A REVOKE from {mapped} will take effect only through a migration that Reeve applies or learns of"));
         }
@@ -196,6 +196,11 @@ impl Found {
                 renaming.forward_defaults(&self.objects),
                 unlisted_applications(renaming, &self.objects, channel),
             );
+            if states_grants(renaming, &defaults, channel) && !has_default(&defaults, &renaming.group()) {
+                let warning = "A later migration must grant its tables to the application, as before: the tenant's logins \
+                     get no automatic grants";
+                warnings.push(warning.to_owned());
+            }
             let tables = self.objects.iter().filter(|one| one.kind == Kind::Table);
             let grantees: BTreeSet<&str> =
                 tables.flat_map(|table| &table.access.grants).filter_map(Grant::role).collect();

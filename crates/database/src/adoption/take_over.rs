@@ -174,16 +174,13 @@ pub(super) async fn take_pending(
 fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Channel) -> Vec<Statement> {
     let (ddl, group) = (quoted(&renaming.ddl()), quoted(&renaming.group()));
     let mut defaults = renaming.forward_defaults(objects);
-    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
-    let states_grants = has_default(&defaults, &renaming.group())
-        || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT "));
+    let keeps_defaults = states_grants(renaming, &defaults, channel);
     for role in unlisted_applications(renaming, objects, channel) {
         if !has_default(&defaults, &role) {
             add_usual(&mut defaults, &role);
         }
     }
     // `privileges::prepare` adds its default privileges only if the comment says that grants were stated so far.
-    let keeps_defaults = renaming.follows_application && states_grants;
     let grants =
         privileges::grants_name(if keeps_defaults { channel.setup.grants } else { Some(Grants::Stated) });
     let options = serde_json::json!({ "grants": grants, "owner_lacks": [] });
@@ -201,6 +198,15 @@ fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Cha
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
     statements
+}
+
+/// Whether the team grants the application its privileges itself, by default privileges or in its migrations.
+/// Automatic grants would then give the old logins more than they had.
+pub(super) fn states_grants(renaming: &Renaming, defaults: &Defaults, channel: &Channel) -> bool {
+    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
+    renaming.follows_application
+        && (has_default(defaults, &renaming.group())
+            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT ")))
 }
 
 /// The roles that the channel does not map, although they can read and write every table.

@@ -12,6 +12,9 @@ use super::ledger::{self, Ledger, Versions};
 use crate::error::Error;
 use crate::identifiers::tenants_own;
 
+/// The error code for a migration history that does not match the channel.
+pub const UNKNOWN: &str = "SCHEMA_UNKNOWN";
+
 /// The migrations that are already applied in a dump.
 pub(crate) enum Found<'a> {
     /// The dump came from Reeve, and has a ledger of its own.
@@ -80,7 +83,7 @@ pub(crate) async fn read<'a>(
             "the dump lacks {missing} but has later migrations, and this cluster's version cannot record such a gap; \
              finish the cluster's upgrade, or apply the missing migration to the source"
         );
-        return Err(Error::permanent("SCHEMA_UNKNOWN", why));
+        return Err(Error::permanent(UNKNOWN, why));
     }
     Ok(found)
 }
@@ -170,5 +173,5 @@ fn unknown(why: impl std::fmt::Display) -> Error {
         "cannot tell which migrations the database has: {why}. If it has all of the channel's migrations up to some \
          version and no others, name that version with --schema-version"
     );
-    Error::permanent("SCHEMA_UNKNOWN", message)
+    Error::permanent(UNKNOWN, message)
 }

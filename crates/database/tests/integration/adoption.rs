@@ -249,6 +249,9 @@ async fn what_the_team_does_after_the_adoption_takes_effect() {
         run(&mut session, "SELECT max(number)::text FROM _reeve.schema_migrations").await.unwrap(),
         ["2"]
     );
+    as_role(postgres, "owner", "clinic", "INSERT INTO public.schema_migrations VALUES ('3')").await.unwrap();
+    let unknown = adoption::follow_history_for_release(server, &mut session, tenant, &channel).await;
+    assert!(unknown.unwrap_err().to_string().contains("a REVOKE from app could be lost"));
     drop(session);
     assert_eq!(
         as_role(postgres, "app", "clinic", "DELETE FROM public.bed").await.unwrap_err().code(),

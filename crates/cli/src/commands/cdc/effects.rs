@@ -1,6 +1,6 @@
 //! Builds the part of a `--dry-run` message that describes how the command would affect change streams.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_client::v1;
 
@@ -8,6 +8,7 @@ use super::list;
 use crate::args::dry_run::DryRunArgs;
 use crate::commands::tenant;
 use crate::failure::Failure;
+use crate::output::plain;
 use crate::session::Session;
 
 /// The maximum number of streams that a message lists by id. Further streams are only counted.
@@ -74,12 +75,7 @@ impl<'a> Change<'a> {
             all.iter().filter(|stream| is_affected(stream)).collect()
         };
         let gap = "would have a gap and send a new snapshot";
-        let on_target = match self {
-            Change::Move(_) => {
-                "would continue without a gap, unless a sink is down or an agent is too old (not checked)"
-            }
-            _ => gap,
-        };
+        let is_move = matches!(self, Change::Move(_));
         Ok(match self {
             _ if all.is_empty() => Vec::new(),
             Change::Restore(_) => Vec::from_iter(clause(&only(&|_| true), gap)),
@@ -92,7 +88,10 @@ impl<'a> Change<'a> {
                 let with_streams =
                     moves.iter().filter(|(tenant, _)| streams.iter().any(|one| is_of(one, tenant)));
                 let groups: BTreeSet<&str> = with_streams.map(|(_, group)| *group).collect();
-                let mut clauses = Vec::from_iter(clause(&streams, on_target));
+                let mut clauses = match is_move {
+                    true => moved(&streams),
+                    false => Vec::from_iter(clause(&streams, gap)),
+                };
                 for group in groups {
                     clauses.extend(restart(session, group).await);
                 }
@@ -116,6 +115,39 @@ impl<'a> Change<'a> {
             }
         })
     }
+}
+
+/// Describes a move's effect, with one clause for the streams of each state.
+fn moved(streams: &[&v1::Stream]) -> Vec<String> {
+    use v1::StreamState::{AwaitingRestart, Pending, Refused, Stopped, Streaming};
+    let mut by_state: BTreeMap<(v1::StreamState, bool), Vec<&v1::Stream>> = BTreeMap::new();
+    for &stream in streams {
+        let state = stream.state();
+        let is_idle = matches!(state, Refused | Stopped | AwaitingRestart)
+            || (state == Pending && stream.position.is_empty());
+        by_state.entry((state, is_idle)).or_default().push(stream);
+    }
+    let mut clauses = Vec::new();
+    for ((state, is_idle), streams) in by_state {
+        let name = plain(state.as_str_name(), "STREAM_STATE_");
+        let (is, why) = match streams.as_slice() {
+            [only] if only.detail.is_empty() => ("is", name),
+            [only] => ("is", format!("{name}: {}", only.detail)),
+            _ => ("are", format!("{name}; see `reeve cdc ls`")),
+        };
+        let what = match (state, is_idle) {
+            (Streaming, _) => {
+                "would continue without a gap, unless a sink is down or an agent is too old (not checked)"
+                    .to_owned()
+            }
+            (_, true) => format!("{is} not running ({why})"),
+            (_, false) => format!(
+                "{is} not streaming ({why}), and would have a gap unless that changes before the switch"
+            ),
+        };
+        clauses.extend(clause(&streams, &what));
+    }
+    clauses
 }
 
 fn migration(streams: &[&v1::Stream]) -> Vec<String> {
@@ -168,4 +200,37 @@ fn clause(streams: &[&v1::Stream], what: &str) -> Option<String> {
         2..=NAMED_MAX => format!("change streams {named} {what}"),
         all => format!("change streams {named} and {} more {what}", all - NAMED_MAX),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_promises_no_gap_only_to_a_stream_that_is_streaming() {
+        use v1::StreamState::{
+            AwaitingRestart, Failing, Paused, Pending, Refused, Snapshot, Stopped, Streaming, Unknown,
+        };
+        for (state, position, expected) in [
+            (Streaming, "0/1", "would continue without a gap"),
+            (Refused, "", "is not running (refused: why)"),
+            (Stopped, "0/1", "is not running (stopped: why)"),
+            (AwaitingRestart, "", "is not running (awaiting_restart: why)"),
+            (Pending, "", "is not running (pending: why)"),
+            (Pending, "0/1", "(pending: why), and would have a gap"),
+            (Paused, "0/1", "(paused: why), and would have a gap"),
+            (Failing, "0/1", "(failing: why), and would have a gap"),
+            (Snapshot, "", "(snapshot: why), and would have a gap"),
+            (Unknown, "0/1", "(unknown: why), and would have a gap"),
+        ] {
+            let stream = v1::Stream {
+                state: state.into(),
+                position: position.to_owned(),
+                detail: "why".to_owned(),
+                ..Default::default()
+            };
+            let shown = moved(&[&stream]).concat();
+            assert!(shown.contains(expected), "{shown}");
+        }
+    }
 }

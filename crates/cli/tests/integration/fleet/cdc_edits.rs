@@ -121,6 +121,9 @@ async fn an_ending_stream_sends_a_last_event_and_dry_runs_show_the_effect_on_str
     fleet.add_backup_stores(0).await?;
     app.expect("tenant set hue --allow-region eu", 0, &[])?;
     app.expect("group config set eu-1 wal_level=logical", 0, &[])?;
+    app.eventually("cdc status hue", |status| status["state"] == "streaming").await?;
+    app.eventually(&format!("cdc status {}", text(&vinh["id"])?), |status| status["state"] == "streaming")
+        .await?;
     for (command, effect) in [
         ("tenant move hue --to eu-1", "would continue without a gap"),
         ("group drain vn-1 --to eu-1", "would continue without a gap"),

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::{self, View};
+use super::status::{self, Hold, View};
 use super::{Position, Stream};
 use crate::cluster::version::RELEASE_0_4;
 use crate::group::Group;
@@ -117,22 +117,36 @@ impl Handover {
         }
     }
 
-    /// A warning for each stream that would have a gap if the tenant switched now.
+    /// A warning for each stream that would not continue if the tenant switched now.
     pub(crate) fn warnings(
         &self,
         state: &State,
         tenant: &TenantId,
         (from, to): (&Name, &Name),
     ) -> Vec<String> {
-        let warning = |stream: &Stream| {
+        let warning = |view: &View<'_>| {
+            let (stream, id) = (view.stream, &view.stream.id);
             let why = match is_supported(state, from, to) {
                 true => self.check(state, stream).err()?,
                 false => "an agent of one of the two groups is too old to continue it",
             };
-            Some(format!("change stream {} has a gap, and sends a new snapshot: {why}", stream.id))
+            let what = match &view.hold {
+                Some(Hold::Stopped(cause)) => format!("was not running: {cause}"),
+                Some(Hold::Paused(how)) if stream.position.is_none() => format!("is paused: {how}"),
+                Some(Hold::Paused(how)) => format!("is paused, and has a gap: {how}"),
+                _ if !stream.accepted => format!(
+                    "was not running: it was refused, or had not started; see `reeve cdc status {id}`"
+                ),
+                _ if stream.position.is_none() => {
+                    format!("had not sent its snapshot, and starts over; see `reeve cdc status {id}`")
+                }
+                _ => format!("has a gap, and sends a new snapshot: {why}"),
+            };
+            Some(format!("change stream {id} {what}"))
         };
-        let streams = state.cdc.streams.values();
-        let own = streams.filter(|stream| stream.tenant == *tenant && state.cluster.version >= RELEASE_0_4);
+        let views = status::views(state, Some(from));
+        let own =
+            views.iter().filter(|view| view.stream.tenant == *tenant && state.cluster.version >= RELEASE_0_4);
         own.filter_map(warning).collect()
     }
 

@@ -1,6 +1,5 @@
 //! Tests when a change stream continues through a move without a gap.
 
-use reeve_domain::OperationId;
 use reeve_domain::backup;
 use reeve_domain::machine::operation::{Goal, Outcome, Status, StepResult};
 use reeve_domain::relocation::online::Options;
@@ -8,9 +7,12 @@ use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::handover::{self, Mark};
 use reeve_domain::stream::cdc::report::News;
 use reeve_domain::stream::cdc::{self, Stream};
+use reeve_domain::{Command, OperationId};
 
-use super::cdc::{announce_steps, at, create, done, id, manage, news, own, streams_of, world};
-use crate::backup::fixture::announce;
+use super::cdc::{
+    allow_loopback, announce_steps, at, create, done, id, manage, news, own, streams_of, world,
+};
+use crate::backup::fixture::{announce, tenant};
 use crate::fixture::{TestCluster, name};
 use crate::relocation::online::order;
 
@@ -104,6 +106,28 @@ fn an_offline_move_has_a_gap_and_a_warning_unless_both_agents_prove_the_handover
         // A gap skips generation 2, for which the target may have a slot.
         assert_eq!(stream.event_generation(), if has_gap { 3 } else { 1 }, "{expected}");
         assert_eq!(stream.position.is_none(), has_gap, "{expected}");
+    }
+}
+
+#[test]
+fn a_moves_warning_names_the_state_of_a_stream_that_was_not_streaming() {
+    let of_own = |action| manage(&id(1), Some(1), action);
+    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
+    for (commands, expected) in [
+        (vec![of_own(Action::Delete), create(own(1))], "was not running: it was refused, or had not started"),
+        (vec![allow_loopback(false)], "was not running: "),
+        (vec![of_own(Action::Resnapshot)], "had not sent its snapshot"),
+        (vec![of_own(Action::Resnapshot), of_own(Action::Pause)], "is paused: `reeve cdc resume"),
+        (vec![of_own(Action::Pause)], "is paused, and has a gap: `reeve cdc resume"),
+        (vec![suspend], "is paused, and has a gap: the tenant is suspended"),
+    ] {
+        let mut world = streaming();
+        for command in commands {
+            done(&mut world, command);
+        }
+        let operation = start(&mut world, "vn-2", true);
+        let (_, warnings) = finish(&mut world, &operation);
+        assert!(warnings.contains(expected) && !warnings.contains("had not stored"), "{warnings}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Builds the part of a `--dry-run` message that describes how the command would affect change streams.
+//! Describes how a command would affect change streams, mostly for its `--dry-run` message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,6 +114,20 @@ impl<'a> Change<'a> {
                 migration(&only(&|stream| ids.contains(&stream.tenant_id)))
             }
         })
+    }
+}
+
+/// Warns before an application that keeps writing switches to a new tenant of `channel`. The operation warns too, but
+/// only after the switch. Prints nothing if the caller may not list the channel's streams.
+pub async fn warn_before_switch(session: &Session, channel: &str) {
+    let all = list(session, "", "").await.unwrap_or_default();
+    let joined: Vec<&v1::Stream> =
+        all.iter().filter(|one| one.tenant_id.is_empty() && one.channel == channel).collect();
+    let what = "will start with a snapshot after the switch, and never send a row that is deleted before it; if the \
+                application deletes rows from an outbox table, stop that from before the switch until \
+                `reeve cdc status` shows streaming";
+    if let Some(warning) = clause(&joined, what) {
+        session.complain(&format!("warning: {warning}"));
     }
 }
 

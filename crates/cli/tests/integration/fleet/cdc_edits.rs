@@ -158,6 +158,7 @@ async fn an_ending_stream_sends_a_last_event_and_dry_runs_show_the_effect_on_str
         Ok((audit.matches("sent its last event").count() == 3 && slots == "0").then_some(()))
     })
     .await?;
+    app.expect("tenant set-channel hue app", 0, &["outbox"])?;
     drop((app, beta));
     fleet.shutdown().await
 }

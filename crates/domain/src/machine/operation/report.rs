@@ -14,6 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::leftovers;
 use crate::relocation::online::{other_operations, supervise, switch};
+use crate::stream::cdc;
 use crate::tenant::credential::rotate;
 use crate::tenant::{self, allowlist};
 use crate::values::Name;
@@ -428,7 +429,12 @@ pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
 /// Runs a step that is assigned to the state machine itself.
 fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     match operation.steps[operation.cursor].goal {
-        Goal::Activate => state.set_status(&operation.tenant, at, tenant::Status::Active),
+        Goal::Activate => {
+            let warnings = cdc::start_warnings(state, &operation.tenant, |stream| stream.position.is_none());
+            let step = &mut operation.steps[operation.cursor];
+            step.proof.extend(warnings.iter().map(|warning| format!("{WARNING}{warning}")));
+            state.set_status(&operation.tenant, at, tenant::Status::Active)
+        }
         Goal::Release => {
             state.remove_tenant(&operation.tenant, at);
             Ok(())

@@ -14,6 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::code_migrations;
 use crate::schema::migration::version_names;
+use crate::stream::cdc;
 use crate::tenant::readiness::Cause;
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
@@ -254,6 +255,11 @@ impl Workflow for Migrate {
             schema.restore_points.pop_first();
         }
         Ok(())
+    }
+
+    /// A change of channel creates the new channel's streams in the same revision as this operation.
+    fn warnings(&self, state: &State, operation: &Operation) -> Vec<String> {
+        cdc::start_warnings(state, &operation.tenant, |stream| Some(stream.arrived) == operation.entered)
     }
 
     fn repeats_step(&self) -> bool {

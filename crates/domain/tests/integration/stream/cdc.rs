@@ -6,7 +6,7 @@ use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::cluster::registry_restore;
 use reeve_domain::group::{ReportMember, usage};
 use reeve_domain::ids::StreamId;
-use reeve_domain::machine::operation::Status as End;
+use reeve_domain::machine::operation::{Goal, Status as End};
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::relocation::move_tenant;
@@ -513,6 +513,26 @@ fn a_channels_stream_covers_tenants_that_are_created_later_but_not_clones() {
         world.start_undelete(deleted, new).unwrap();
         assert_eq!(streams_of(&world, new).len(), streams);
     }
+}
+
+#[test]
+fn a_tenant_that_enters_service_before_its_stream_has_started_gets_a_warning() {
+    let is_warned = |world: &mut TestCluster, number: u64| {
+        let operation = OperationId::from_random(number);
+        assert_eq!(world.finish(&operation), End::Done);
+        world.op(&operation).step(Goal::Activate).unwrap().proof.concat().contains("outbox")
+    };
+    let mut world = world();
+    world.create(4, "hue", "vn", None);
+    assert!(!is_warned(&mut world, 4));
+    done(&mut world, create(of_channel(1)));
+    world.create(5, "vinh", "vn", None);
+    assert!(is_warned(&mut world, 5));
+
+    let operation = world.start_delete(1, false).unwrap();
+    assert_eq!(world.finish(&operation), End::Done);
+    world.start_undelete(1, 6).unwrap();
+    assert!(is_warned(&mut world, 6));
 }
 
 #[test]

@@ -13,6 +13,10 @@ pub const INSTALL: &str =
 /// The zone, and whether it is the importing role's own. Leaves out a zone that only this client sets.
 const TIME_ZONE: &str = "SELECT setting, source IN ('user', 'database user') FROM pg_catalog.pg_settings \
     WHERE name = 'TimeZone' AND source <> 'client' AND setting <> 'localtime'";
+/// The OID tells a recreated database from its namesake. The name tells apart the databases of servers that were cloned
+/// from one image, where the OIDs may coincide.
+const SOURCE_ID: &str = "SELECT pg_catalog.concat_ws('/', system_identifier, d.oid, datname) \
+    FROM pg_catalog.pg_control_system(), pg_catalog.pg_database d WHERE datname = pg_catalog.current_database()";
 
 /// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. `pg_dump` prints its own
 /// messages to standard error.
@@ -53,13 +57,25 @@ impl PgDump {
 ///
 /// The import's own sessions cannot read it, because their driver sets the zone at login.
 pub(crate) fn time_zone(url: &str) -> Option<(String, bool)> {
+    let row = query(url, TIME_ZONE)?;
+    let (zone, is_of_role) = row.rsplit_once('|')?;
+    Some((zone.to_owned(), is_of_role == "t"))
+}
+
+/// Identifies the database, whichever address leads to it. Returns `None` if `psql` is missing or cannot log in, or if
+/// the server hides its system identifier.
+pub(crate) fn source_id(url: &str) -> Option<String> {
+    query(url, SOURCE_ID).map(|id| id.replace(char::is_control, "?"))
+}
+
+/// Runs a query with `psql`, and returns its output unless that is empty.
+fn query(url: &str, sql: &str) -> Option<String> {
     let mut command = surviving_hangup("psql").ok()?;
-    command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--command", TIME_ZONE]);
+    command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--command", sql]);
     command.arg("--dbname").arg(with_system_bundle(url, std::env::var("SSL_CERT_FILE").ok()));
     let output = command.env_remove("PGTZ").env("PGAPPNAME", APPLICATION_NAME).output().ok()?;
-    let row = String::from_utf8(output.stdout).ok()?;
-    let (zone, is_of_role) = row.trim().rsplit_once('|')?;
-    output.status.success().then(|| (zone.to_owned(), is_of_role == "t"))
+    let row = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    (output.status.success() && !row.is_empty()).then_some(row)
 }
 
 /// A command that ignores SIGHUP, as the import does. It keeps the terminal, so that it can ask for a password.

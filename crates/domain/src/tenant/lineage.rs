@@ -60,7 +60,7 @@ pub struct Family {
     pub imported: Vec<(String, Stamp)>,
     /// The existing tenants whose origin is unknown.
     pub untraced: Vec<String>,
-    /// The tenants that were imported from the same address, but may belong to other customers.
+    /// The tenants that were imported from the same address or source id, but may belong to other customers.
     pub shared_address: Vec<String>,
     /// Set if this family may lack some copies, exports or streams. The text gives the reason.
     pub incomplete: Option<String>,

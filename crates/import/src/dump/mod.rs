@@ -47,6 +47,8 @@ pub struct Dump {
     /// The time zone of a live source's sessions, and whether it is the importing role's own. No dump records the
     /// server's setting.
     time_zone: Option<(String, bool)>,
+    /// Identifies a live source, whichever address leads to it.
+    pub source_id: Option<String>,
 }
 
 /// Where the rows are.
@@ -113,7 +115,7 @@ impl Dump {
 
     fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
         let history = BTreeMap::new();
-        Dump { entries, rows, history, time_zone: None }
+        Dump { entries, rows, history, time_zone: None, source_id: None }
     }
 
     pub fn has_large_objects(&self) -> bool {

@@ -44,6 +44,7 @@ impl Dump {
         let mut dump = dump.map_err(OpenError::Content)?;
         if from.contains("://") {
             dump.time_zone = pg_dump::time_zone(from);
+            dump.source_id = pg_dump::source_id(from);
         }
         let again = |tables: Vec<(&str, &str)>| match from.contains("://") {
             true => {

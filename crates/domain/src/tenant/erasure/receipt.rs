@@ -370,7 +370,8 @@ fn outside_the_fleet(family: &Family) -> Vec<Entry> {
     if !family.shared_address.is_empty() {
         let names: Vec<&str> = family.shared_address.iter().map(String::as_str).collect();
         let why = format!(
-            "several tenants were imported from the tenant's source address, so --with-copies skips these: {}",
+            "these have the address or the id of the tenant's source, but may hold another customer's rows, so \
+             --with-copies skips them: {}",
             listed(&names)
         );
         lines.push(("imports from the same address".to_owned(), why));

@@ -6,7 +6,7 @@ use reeve_domain::backup::{Command as Backup, store};
 use reeve_domain::compliance::Outcome;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
-use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF};
+use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
 use reeve_domain::{OperationId, Stamp};
 
 use super::erase::{delete, run};
@@ -24,7 +24,11 @@ fn start(
     label: Option<(&str, &str)>,
 ) -> OperationId {
     let mut create = world.order(number, slug, region, None);
-    create.labels.extend(label.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    if let Some((key, source)) = label {
+        // The source is an address, which a space and the source's id may follow.
+        let labels = [key, SOURCE_ID].into_iter().zip(source.split(' '));
+        create.labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    }
     let import = Import {
         create,
         schema_version: None,
@@ -113,4 +117,28 @@ fn an_address_that_two_customers_were_imported_from_erases_nothing() {
     run(&mut world, 20);
     assert!(family(&world, 20).relatives.is_empty());
     assert_eq!(fate(&world, 20, "imports from the same address"), Some(Fate::NotChecked));
+}
+
+#[test]
+fn a_source_is_recognized_by_its_id_and_only_otherwise_by_its_address() {
+    let mut world = cluster();
+    import(&mut world, 20, "shop", IMPORTED_FROM, "127.0.0.1:5432/app 7/1/app");
+    import(&mut world, 21, "other-address", REHEARSAL_OF, "localhost:5432/app 7/1/app");
+    import(&mut world, 22, "without-id", REHEARSAL_OF, "127.0.0.1:5432/app");
+    import(&mut world, 23, "reused-tunnel", REHEARSAL_OF, "127.0.0.1:5432/app 8/1/app");
+    // This customer's server was cloned from the same image.
+    import(&mut world, 24, "clinic", IMPORTED_FROM, "clinic:5432/app 7/1/app");
+    import(&mut world, 25, "clinic-test", REHEARSAL_OF, "clinic:5432/app 7/1/app");
+    import(&mut world, 26, "shop-test", REHEARSAL_OF, "127.0.0.1:5432/app 7/1/app");
+    import(&mut world, 27, "hotel", IMPORTED_FROM, "127.0.0.1:5433/app 9/1/app");
+    import(&mut world, 28, "hotel-test", REHEARSAL_OF, "localhost:5433/app 9/1/app");
+    for number in [20, 27] {
+        delete(&mut world, number, true);
+        run(&mut world, number);
+    }
+    assert_eq!(erasable(&world, 27), ["hotel-test"]);
+    assert_eq!(erasable(&world, 20), ["shop-test", "without-id"]);
+    let mut listed = family(&world, 20).shared_address;
+    listed.sort();
+    assert_eq!(listed, ["clinic", "clinic-test", "other-address", "reused-tunnel"]);
 }

@@ -19,6 +19,7 @@ use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
+use reeve_domain::tenant::sources::SOURCE_ID;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::follow::Address;
 use reeve_import::pg_dump;
@@ -213,6 +214,9 @@ impl Import {
         };
         let dump = on_thread(open).await.map_err(|failure| self.refused(failure))?;
 
+        if let Some(id) = &dump.source_id {
+            self.create.add_label(SOURCE_ID, id.clone());
+        }
         let properties = Properties::of(&dump, self.create.locale.as_deref(), &self.database_setting);
         if let Some(locale) = &properties.locale {
             session.say(&format!("locale: {locale}"));

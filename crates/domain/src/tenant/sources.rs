@@ -151,3 +151,12 @@ pub fn related<'a>(
     let others = all.iter().filter(|(id, _)| *id != first_id);
     others.filter_map(|(id, other)| Some((id, other, relation(id, other)?))).collect()
 }
+
+/// The address that a tenant was imported from. The outer `None` means that no import is recorded, and the inner one
+/// that the import read a dump.
+pub(super) fn imported_from<'a>(state: &'a State, id: &TenantId) -> Option<Option<&'a str>> {
+    match &state.location_history.sources.get(id)?.database {
+        Database::Imported { address, .. } => Some(address.as_deref()),
+        Database::Adopted { .. } => None,
+    }
+}

@@ -15,6 +15,7 @@ use crate::tenant::adoption::LeftDatabase;
 use crate::tenant::isolation::Rule;
 use crate::tenant::lineage::{Family, Relative};
 use crate::tenant::location_history::{self, Visit};
+use crate::tenant::sources;
 use crate::values::Name;
 
 /// A primary takes a full base backup at least this often, and checks daily whether one is due.
@@ -49,6 +50,9 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
 pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let visits: Vec<Visit> = erasure.ids.iter().flat_map(|id| location_history::of(state, id, now)).collect();
     let mut entries: Vec<Entry> = left_databases(state, erasure).map(left_database).collect();
+    let earlier = family.relatives.iter().filter(|one| one.is_earlier_id && !one.hidden).map(|one| &one.id);
+    let ids: BTreeSet<_> = erasure.ids.iter().chain(earlier).collect();
+    entries.extend(ids.into_iter().filter_map(|id| sources::imported_from(state, id)).map(import_source));
     entries.extend(databases(state, erasure, &visits));
     entries.extend(statements(state, erasure));
     entries.extend(stores(state, erasure));
@@ -112,6 +116,23 @@ fn left_database(left: &LeftDatabase) -> Entry {
         }
     };
     entry(format!("database {} on group {}", left.database, left.group), Fate::Remains(None), why)
+}
+
+/// The entry for the database or the dump that the tenant was imported from.
+fn import_source(address: Option<&str>) -> Entry {
+    match address {
+        Some(address) => entry(
+            format!("source database {address}"),
+            Fate::Remains(None),
+            "the tenant was imported from it, and Reeve did not erase it; even if it is closed, it has its rows until \
+             you drop it and its backups",
+        ),
+        None => entry(
+            "source of the import",
+            Fate::NotChecked,
+            "Reeve erased neither the dump that the tenant was imported from, nor the database that was dumped",
+        ),
+    }
 }
 
 fn has_left_database(state: &State, erasure: &Erasure, group: &Name) -> bool {

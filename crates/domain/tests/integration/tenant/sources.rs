@@ -105,6 +105,7 @@ fn rehearsals_before_and_after_the_import_are_its_copies() {
     names.retain(|name| name != "deleted");
     assert_eq!(names, ["after", "before"]);
     assert!(fate(&world, 22, "rehearsal deleted").is_some());
+    assert_eq!(fate(&world, 22, "source database old:5432/shop"), Some(Fate::Remains(None)));
 }
 
 #[test]

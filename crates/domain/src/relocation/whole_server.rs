@@ -184,7 +184,7 @@ pub(super) fn source_at(
 }
 
 fn tenants_archive_at(state: &State, tenant: &Tenant, micros: i64) -> Result<ArchiveRef, Refusal> {
-    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    let arrived = window::complete_since(state, tenant);
     if arrived > stamp(micros) {
         let why = format!(
             "it came to its group after that time, at {}; recover it without --time",

@@ -14,7 +14,9 @@ use crate::backup::wal_archive::{self, Archive};
 use crate::backup::{DAY_MS, policy};
 use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Revision, Stamp, TenantId};
-use crate::machine::operation::{Executor, Goal, Operation, Status, Step, StepAssignee, Task};
+use crate::machine::operation::{
+    Executor, Goal, Kind, Operation, Status, Step, StepAssignee, StepState, Task,
+};
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::relocation::leftovers;
 use crate::tenant::sources::{self, Source};
@@ -37,6 +39,9 @@ pub struct LocationHistory {
     pub unread_until: Option<Revision>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub(super) sources: OrdMap<TenantId, Source>,
+    /// When each tenant's first database was complete. Its restore window begins then.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(crate) activated: OrdMap<TenantId, Stamp>,
 }
 
 /// A group that has held a tenant's rows.
@@ -61,7 +66,10 @@ pub struct Backfill {
 
 impl LocationHistory {
     pub fn is_empty(&self) -> bool {
-        self.visits.is_empty() && self.sources.is_empty() && self.unread_until.is_none()
+        self.visits.is_empty()
+            && self.sources.is_empty()
+            && self.activated.is_empty()
+            && self.unread_until.is_none()
     }
 }
 
@@ -126,10 +134,21 @@ pub(crate) fn record(state: &mut State, tenant: &TenantId, group: &Name) {
 pub(crate) fn record_operation(state: &mut State, operation: &Operation) {
     if is_kept(state) {
         sources::record(state, operation);
+        if let Some(at) = activation(operation) {
+            state.location_history.activated.insert(operation.tenant.clone(), at);
+        }
         for (tenant, visit) in visits_of(state, operation) {
             add(state, &tenant, visit);
         }
     }
+}
+
+/// When an operation that builds a new tenant's database activated that tenant.
+fn activation(operation: &Operation) -> Option<Stamp> {
+    let is_loaded_reclaim = matches!(operation.task.as_deref(), Some(Task::Restore(restore)) if restore.is_reclaim())
+        && operation.step(Goal::LoadDatabase).is_some();
+    let step = operation.step(Goal::Activate).filter(|step| step.state == StepState::Done)?;
+    step.started.filter(|_| operation.kind == Kind::Onboard || is_loaded_reclaim)
 }
 
 /// The visits that an operation shows, except those to a tenant's present group.

@@ -9,7 +9,7 @@ use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
-use crate::tenant::Tenant;
+use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
 /// The maximum number of former groups that are recorded for one tenant.
@@ -57,7 +57,13 @@ pub struct Part<'a> {
 /// The restore window of a tenant's present database, oldest part first. It includes the archives of the tenant's
 /// former groups.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>> {
+    // A running import, clone or recovery has placed the tenant on its group, but the database there is incomplete.
+    let is_incomplete = state.cluster.version >= RELEASE_0_4
+        && tenant.status == Status::Provisioning
+        && tenant.operation.is_some()
+        && !super::onboarding::is_unresolved(state, tenant);
     stays(state, tenant)
+        .filter(|(_, _, left)| left.is_some() || !is_incomplete)
         .flat_map(|(group, arrived, left)| parts(state, &tenant.id, group, arrived, left, now))
         .collect()
 }
@@ -77,7 +83,7 @@ pub(crate) fn stays<'a>(
 ) -> impl Iterator<Item = (&'a Name, Stamp, Option<Stamp>)> {
     let departures = departures(state, &tenant.id);
     let groups = departures.iter().map(|left| (&left.group, Some(left.at)));
-    let arrivals = [tenant.created].into_iter().chain(departures.iter().map(|left| left.at));
+    let arrivals = [first_arrival(state, tenant)].into_iter().chain(departures.iter().map(|left| left.at));
     groups
         .chain([(&tenant.placement.group, None)])
         .zip(arrivals)
@@ -244,7 +250,7 @@ fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
 /// The archive from which to recover a tenant of a lost group. `None` if the archive ends before the tenant's last
 /// backup, or before the tenant arrived on the group.
 pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
-    archive_since(state, tenant, group, arrival(state, &tenant.id).unwrap_or(tenant.created))
+    archive_since(state, tenant, group, complete_since(state, tenant))
 }
 
 /// The archive of one of the tenant's former groups, if that group is lost. A recovery uses this archive if the tenant
@@ -278,6 +284,17 @@ fn archive_since(state: &State, tenant: &Tenant, group: &Name, arrived: Stamp) -
 /// When a tenant arrived on its current group. `None` if the tenant has never been on another group.
 pub(crate) fn arrival(state: &State, tenant: &TenantId) -> Option<Stamp> {
     departures(state, tenant).last().map(|left| left.at)
+}
+
+/// Since when the tenant's current group has had its complete database.
+pub(crate) fn complete_since(state: &State, tenant: &Tenant) -> Stamp {
+    arrival(state, &tenant.id).unwrap_or_else(|| first_arrival(state, tenant))
+}
+
+/// When the tenant's first database was complete. Releases before 0.4 recorded only when its creation began.
+fn first_arrival(state: &State, tenant: &Tenant) -> Stamp {
+    let activated = state.location_history.activated.get(&tenant.id);
+    activated.map_or(tenant.created, |at| tenant.created.max(*at))
 }
 
 /// Whether a tenant was on a group before.

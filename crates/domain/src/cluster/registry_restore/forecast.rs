@@ -181,7 +181,7 @@ fn expected(state: &State, tenant: &Tenant, store: &Name, inventory: &Inventory)
     if !matches!(status, Status::Active | Status::Suspended) {
         return Expected::Unfinished(status);
     }
-    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    let arrived = window::complete_since(state, tenant);
     let end_of = |at: &ArchiveRef| Some(wal_archive::find(state, at)?.ranges().last()?.until);
     let own = window::archive_to_end(state, tenant, &group);
     let has_own = own.as_ref().and_then(end_of).is_some_and(|end| end >= arrived);

@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::restore::Import;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::window;
 use reeve_domain::backup::{Command as Backup, store};
 use reeve_domain::compliance::Outcome;
 use reeve_domain::machine::operation::{Goal, Status};
@@ -11,7 +12,7 @@ use reeve_domain::{OperationId, Stamp};
 
 use super::erase::{delete, run};
 use super::lineage::family;
-use crate::backup::fixture::{cluster, folder_store, tenant};
+use crate::backup::fixture::{assert_refused, cluster, folder_store, tenant};
 use crate::backup::wal_archive;
 use crate::compliance::{assert_line, report};
 use crate::fixture::TestCluster;
@@ -142,4 +143,26 @@ fn a_source_is_recognized_by_its_id_and_only_otherwise_by_its_address() {
     let mut listed = family(&world, 20).shared_address;
     listed.sort();
     assert_eq!(listed, ["clinic", "clinic-test", "other-address", "reused-tunnel"]);
+}
+
+#[test]
+fn the_restore_window_of_an_import_begins_when_the_tenant_is_activated() {
+    let mut world = wal_archive::archiving();
+    let operation = start(&mut world, 20, "shop", "vn", None);
+    world.run_until(&operation, Goal::LoadDatabase);
+    world.now += 60_000;
+    let loading = world.now;
+    let group = world.state.tenants[&tenant(20)].placement.group.to_string();
+    let listed = wal_archive::report(&world, &group, &[(0, loading)]);
+    wal_archive::send(&mut world, listed);
+    let begins = |world: &TestCluster| {
+        let parts = window::including_former(&world.state, &tenant(20), Stamp(world.now));
+        parts.first().map(|part| part.range.from)
+    };
+    assert_eq!(begins(&world), None);
+
+    world.now += 1_000;
+    assert_eq!(world.finish(&operation), Status::Done);
+    assert!(begins(&world) > Some(Stamp(loading)));
+    assert_refused(world.start_restore(20, wal_archive::at(loading)), "outside the window");
 }

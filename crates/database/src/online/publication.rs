@@ -139,6 +139,14 @@ pub async fn identities(source: &Source) -> Result<Vec<v1::ReplicaIdentity>, Err
     Ok(record.ok_or_else(gone)?.identities.into_iter().map(to_wire).collect())
 }
 
+/// The statements that restore the replica identities in a copy of the source, given the publication's comment. Empty
+/// if the comment is not a record that this release can read.
+pub fn restoring_statements(comment: &str) -> Vec<String> {
+    let record = serde_json::from_str::<Record>(comment).ok().filter(|record| record.version == VERSION);
+    let identities = record.into_iter().flat_map(|record| record.identities);
+    identities.map(|former| super::finish::put_back(&to_wire(former))).collect()
+}
+
 /// Fails if the source has failed over or run DDL since [`create`]. Never waits for a table lock.
 pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let record = read(source, session).await?;

@@ -11,6 +11,7 @@ mod archive;
 pub mod contents;
 mod encoding;
 mod history;
+mod identities;
 mod input;
 mod names;
 mod open;
@@ -49,6 +50,8 @@ pub struct Dump {
     time_zone: Option<(String, bool)>,
     /// Identifies a live source, whichever address leads to it.
     pub source_id: Option<String>,
+    /// Whether this import follows the source. It then restores the replica identities itself, at the switch.
+    is_followed: bool,
 }
 
 /// Where the rows are.
@@ -115,7 +118,7 @@ impl Dump {
 
     fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
         let history = BTreeMap::new();
-        Dump { entries, rows, history, time_zone: None, source_id: None }
+        Dump { entries, rows, history, time_zone: None, source_id: None, is_followed: false }
     }
 
     pub fn has_large_objects(&self) -> bool {
@@ -149,7 +152,11 @@ impl Dump {
         // When rows are left out, do not refresh materialized views. Their queries may fail on empty tables.
         let listed =
             self.entries.iter().filter(|entry| only.is_none() || entry.kind != "MATERIALIZED VIEW DATA");
-        toc::write(out, &listed.cloned().collect::<Vec<_>>())?;
+        let mut listed: Vec<Entry> = listed.cloned().collect();
+        if !self.is_followed {
+            listed.extend(identities::restoring(&self.entries));
+        }
+        toc::write(out, &listed)?;
         let mut writer = Writer::new(out);
         writer.only = only;
         for (entry, rows) in &self.history {

@@ -42,6 +42,7 @@ impl Dump {
             },
         };
         let mut dump = dump.map_err(OpenError::Content)?;
+        dump.is_followed = snapshot.is_some();
         if from.contains("://") {
             dump.time_zone = pg_dump::time_zone(from);
             dump.source_id = pg_dump::source_id(from);

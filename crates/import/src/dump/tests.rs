@@ -351,3 +351,17 @@ fn the_migration_history_is_sent_before_other_rows_and_only_once() {
     let changed = send(custom("v-one"), Some(custom("v-two"))).unwrap_err();
     assert!(changed.to_string().contains("changed while it was read"), "{changed}");
 }
+
+#[test]
+fn the_replica_identities_that_another_import_has_replaced_are_restored() {
+    let sql = r#"CREATE TABLE public."it's" (n int); ALTER TABLE ONLY public."it's" REPLICA IDENTITY FULL;
+        CREATE PUBLICATION reeve_move_0123456789abcdef;
+        COMMENT ON PUBLICATION reeve_move_0123456789abcdef IS '{"version":1,"baseline":null,"identities":[
+            {"oid":1,"schema":"public","table":"it''s","kind":"nothing","index":""},
+            {"oid":2,"schema":"public","table":"gone","kind":"default","index":""}]}';"#;
+    for is_followed in [false, true] {
+        let archive = written(open(sql, None).map(|dump| Dump { is_followed, ..dump })).unwrap();
+        assert_eq!(contains(&archive, b"REPLICA IDENTITY NOTHING"), !is_followed);
+        assert!(!contains(&archive, b"REPLICA IDENTITY DEFAULT"));
+    }
+}

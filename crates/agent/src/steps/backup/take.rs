@@ -6,11 +6,11 @@ use reeve_convert::time;
 use reeve_database::backup::contents::{definitions, record, relations};
 use reeve_database::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
 use reeve_database::backup::{bad_order, program, shortened, unlogged};
-use reeve_database::online::slot;
 use reeve_database::online::source::Source;
+use reeve_database::online::{publication, slot};
 use reeve_database::server::connect;
 use reeve_database::{Error, Server, provision, roles};
-use reeve_domain::Stamp;
+use reeve_domain::{Stamp, TenantId};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::{Host, Mode};
@@ -111,12 +111,17 @@ impl Attempt<'_> {
     async fn run_at(self, services: &Services, point: &v1::PointInTime) -> Result<Manifest, Error> {
         let (database, progress) = (&self.backup.tenant_id, self.context.progress);
         let recovered = services.pitr()?.recover(point, database, progress).await?;
+        let mut warnings = recovered.reached.warnings.clone();
+        if let Err(error) = Box::pin(remove_moves(&recovered.server, database)).await {
+            warnings
+                .push(format!("tables may keep the REPLICA IDENTITY FULL that a move gave them: {error}"));
+        }
         let attempt = Attempt {
             server: recovered.server.clone(),
             is_standby: false,
             is_point_in_time: true,
             data_time_micros: recovered.reached.time,
-            warnings: recovered.reached.warnings.clone(),
+            warnings,
             ..self
         };
         attempt.run().await
@@ -256,6 +261,16 @@ impl Attempt<'_> {
         })?;
         Ok(manifest)
     }
+}
+
+/// Restores the replica identities on a scratch server, in case the tenant was being moved at the recovered time.
+async fn remove_moves(scratch: &Server, tenant: &str) -> Result<(), Error> {
+    let tenant = TenantId::parse(tenant).map_err(|_| bad_order("the backup names no tenant"))?;
+    let source = Source::of_tenant(scratch, &tenant, "");
+    for name in publication::leftovers(&source).await? {
+        publication::remove(&source.named(&name)).await?;
+    }
+    Ok(())
 }
 
 /// Waits until this standby has replayed the WAL up to the primary's current position.

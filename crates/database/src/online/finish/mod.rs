@@ -63,7 +63,7 @@ pub async fn prepare(
     Ok(warnings)
 }
 
-fn put_back(identity: &ReplicaIdentity) -> String {
+pub(super) fn put_back(identity: &ReplicaIdentity) -> String {
     let former = match (identity.former_index.as_str(), identity.former.as_str()) {
         ("", "nothing") => "NOTHING".to_owned(),
         ("", _) => "DEFAULT".to_owned(),

@@ -30,6 +30,7 @@ async fn a_database_is_imported_while_it_takes_writes() -> Result<()> {
     let old = OldServer::start("")?;
     old.create_customer("")?;
     needs_are_listed_with_their_remedies(&app, &old).await.context("needs")?;
+    a_rehearsal_keeps_the_tables_own_identities(&app, &old).await.context("rehearsal")?;
     no_write_is_lost(&app, &old, import(&app, "acme", &old.url(), "--switch manual")).await?;
     app.expect("isolation scan --all", 0, &[])?;
     app.expect("schema drift app --tenant acme", 0, &[])?;
@@ -135,4 +136,20 @@ async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Comma
     let next = sqlx::raw_sql("INSERT INTO invoice (name) VALUES ('new')");
     next.execute(&app.pool("acme").await?).await?;
     Ok(())
+}
+
+/// Rehearses an import while another import has set `REPLICA IDENTITY FULL` on the source.
+async fn a_rehearsal_keeps_the_tables_own_identities(app: &Channel<'_>, old: &OldServer) -> Result<()> {
+    let mut following = Running::start(&mut import(app, "waiting", &old.url(), "--switch manual"))?;
+    let id = following.ready(app).await?;
+    let words = format!(
+        "tenant import acme-test --region vn --channel app --schema-version 1 --from {} --rehearse",
+        old.url()
+    );
+    Running::start(&mut app.admin.command(&words))?.expect(0, &["is a copy"]).await?;
+    app.expect("tenant get acme-test -o json", 0, &["source-id"])?;
+    app.expect_sql("acme-test", "SELECT count(*) FROM pg_class WHERE relreplident = 'f'", "0").await?;
+    app.expect(&format!("op cancel {id}"), 0, &[])?;
+    following.expect(8, &["CANCELLED"]).await?;
+    old.expect_untouched()
 }

@@ -259,9 +259,11 @@ impl MoveStatus {
     /// The move's rows in an operation's page. Empty values are not shown.
     pub fn facts(&self) -> [(&'static str, String); 8] {
         let plan = &self.plan;
-        let route = match self.from_group.as_str() {
-            "" => format!("to {}", self.to_group),
-            from => format!("from {from} to {}", self.to_group),
+        let route = match (self.from_group.as_str(), self.to_group.as_str()) {
+            // An undone import has no tenant, so its group is unknown.
+            ("", "") => "an import".to_owned(),
+            ("", to) => format!("to {to}"),
+            (from, to) => format!("from {from} to {to}"),
         };
         let mode = plan.online.map_or("not checked whether it can move online", |_| plan.mode());
         let expected = plan.expected_pause_ms.filter(|_| self.paused_ms.is_none());

@@ -9,6 +9,7 @@ use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use reeve_client::v1;
 use reeve_client::v1::operation::State;
+use reeve_database::online::fingerprint::SCHEMA_CHANGED;
 use reeve_database::online::follow::{self, Follow};
 use reeve_database::online::publication;
 use reeve_database::online::slot::{self, Start};
@@ -25,7 +26,7 @@ use super::own_wal::OwnWal;
 use super::source::{Foreign, failed, refused};
 use super::switch::{self, ImportSwitch};
 use super::target::Target;
-use super::{Caller, FollowError, Loader, Options, queue};
+use super::{CANCEL_REASON, Caller, FollowError, Loader, Options, queue};
 use crate::dump::Dump;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -33,6 +34,8 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// `watch` checks the schema once in this many rounds.
 const ROUNDS_PER_SCHEMA_CHECK: u64 = 5;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The registry refuses a longer reason.
+const REASON_BYTES_MAX: usize = 500;
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
 const SNAPSHOT_ATTEMPTS: u32 = 10;
 /// The time limit for each of the operation's steps after the import has closed the source.
@@ -162,7 +165,11 @@ impl<'a> Run<'a> {
                 let proof = tokio::select! {
                     failure = target.serve(reports) => return Err(failure),
                     failure = switch::ask_registry(self, permit) => return Err(failure),
-                    proof = follow::run(follow, &mut switch) => proof.map_err(failed)?,
+                    proof = follow::run(follow, &mut switch) => match proof {
+                        Ok(proof) => proof,
+                        // `target` is still connected, so the agent cannot report an interruption first.
+                        Err(error) => return Err(self.record_cause(failed(error)).await),
+                    },
                 };
                 *self.stage.lock() = Stage::Confirmed;
                 let deadline = switch.closed_at().zip(self.options.max_pause);
@@ -182,8 +189,23 @@ impl<'a> Run<'a> {
         };
         tokio::select! {
             ended = work => ended,
-            failure = self.watch(lsn, &history) => Err(failure),
+            failure = self.watch(lsn, &history) => Err(self.record_cause(failure).await),
         }
+    }
+
+    /// If the source's schema has changed, cancels the operation with that reason. Other errors are not sent to the
+    /// registry, because they may quote the source's rows. Returns `failure`.
+    async fn record_cause(&self, failure: FollowError) -> FollowError {
+        if let (FollowError::Database(error), Some(id)) = (&failure, self.operation_id())
+            && error.code() == SCHEMA_CHANGED
+        {
+            let mut reason = format!("{CANCEL_REASON}: {failure}").replace(char::is_control, "?");
+            while reason.len() > REASON_BYTES_MAX {
+                reason.pop();
+            }
+            let _ = tokio::time::timeout(CALL_TIMEOUT, self.caller.cancel(id, reason.trim_end())).await;
+        }
+        failure
     }
 
     async fn publish(&self) -> Result<(), FollowError> {

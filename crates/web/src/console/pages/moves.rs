@@ -18,7 +18,11 @@ pub(super) fn section(visit: &Visit, operation: &v1::Operation) -> Markup {
     let Some(status) = &operation.move_status else {
         return nothing();
     };
-    let route = format!("{} → {}", status.from_group, status.to_group);
+    // An undone import has no tenant, so its group is unknown.
+    let route = match status.to_group.as_str() {
+        "" => String::new(),
+        to => format!("{} → {to}", status.from_group),
+    };
     let mut facts = vec![(visit.t("Group"), text(route.trim_start()))];
     facts.extend(plan(visit, status));
     facts.extend(status.progress.iter().flat_map(|now| progress(visit, now)));

@@ -38,7 +38,7 @@ async fn an_import_that_is_stopped_before_the_switch_is_fully_undone() -> Result
         ("INSERT INTO flyway_schema_history VALUES (2)", "", "migration history"),
         (wal, "--max-retained-wal 20MB", "--max-retained-wal"),
     ] {
-        let (running, _) = follow(&app, &old, flags).await?;
+        let (running, id) = follow(&app, &old, flags).await?;
         // Keep a transaction open on the source, which makes the replication slot retain all later WAL. The
         // `--max-retained-wal` case needs this to exceed its limit.
         let mut open = PgConnection::connect(&old.url()).await?;
@@ -47,6 +47,10 @@ async fn an_import_that_is_stopped_before_the_switch_is_fully_undone() -> Result
         running.prints("stopping the import").await?;
         open.close().await?;
         running.expect(8, &[reason]).await?;
+        if sql.starts_with("ALTER") {
+            let ended = tenants::ended(fleet.api(), &id, TIMEOUT).await?;
+            ensure!(ended.detail.contains("table public.invoice was altered"), "{ended:?}");
+        }
         expect_undone(&app, &old).context(sql)?;
     }
     leftovers_are_removed_only_after_a_kill(&app, &old).await?;

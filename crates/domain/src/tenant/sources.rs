@@ -152,11 +152,11 @@ pub fn related<'a>(
     others.filter_map(|(id, other)| Some((id, other, relation(id, other)?))).collect()
 }
 
-/// The address that a tenant was imported from. The outer `None` means that no import is recorded, and the inner one
-/// that the import read a dump.
+/// The address, or else the id, of the database that a tenant was imported from. The outer `None` means that no import
+/// is recorded, and the inner one that neither is known, as for a dump.
 pub(super) fn imported_from<'a>(state: &'a State, id: &TenantId) -> Option<Option<&'a str>> {
     match &state.location_history.sources.get(id)?.database {
-        Database::Imported { address, .. } => Some(address.as_deref()),
+        Database::Imported { address, id } => Some(address.as_deref().or(id.as_deref())),
         Database::Adopted { .. } => None,
     }
 }

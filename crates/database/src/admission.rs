@@ -30,9 +30,6 @@ const OPEN_TO_OLD_LOGIN: &str = "SELECT min(r.rolname::text) FROM {databases} d,
 /// Opens or closes the tenant's database for its logins, and returns whether that changed anything.
 /// A database that does not exist counts as closed.
 pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
-    if !is_open && server.is_adopted(tenant) {
-        crate::adoption::enlist(server, tenant).await?;
-    }
     let has_changed = grant_or_revoke(server, tenant, is_open).await?;
     if !is_open && server.is_adopted(tenant) {
         verify_old_logins_refused(server, tenant).await?;

@@ -94,9 +94,17 @@ pub async fn end_old_sessions(server: &Server, tenants: &[String], all: bool) ->
     Ok(ended.len() as u64)
 }
 
+/// [`admission::set`] for a tenant that may be adopted. Closing it also refuses the logins that were admitted since.
+pub async fn set_admission(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool, Error> {
+    if !is_open && server.is_adopted(tenant) {
+        enlist(server, tenant).await?;
+    }
+    admission::set(server, tenant, is_open).await
+}
+
 /// Turns the roles that an administrator has allowed to connect to an unsealed database into old logins. A suspension
 /// then refuses them too, and a release keeps their privilege.
-pub(crate) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = sqlx::query_scalar(server.fill(ADMITTED_BY_OTHERS)).bind(server.database(tenant));
     let roles: Vec<String> = query.fetch_all(server).await?;
     if roles.is_empty() {

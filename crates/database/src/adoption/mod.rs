@@ -30,8 +30,7 @@ mod survey;
 mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history, follow_history_for_release};
-pub(crate) use self::logins::enlist;
-pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal};
+pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};

@@ -36,7 +36,7 @@ const DROP_AGENT_SCHEMA: &str = "DO $reeve$ BEGIN IF to_regnamespace('_reeve_age
 /// Releases the tenant's database, also after an adoption that did not finish. Only the tenant's roles are left, and
 /// nothing depends on them. Does nothing if the tenant's database is not adopted. Returns warnings.
 pub async fn release(server: &Server, tenant: &TenantId, progress: &Progress) -> Result<Vec<String>, Error> {
-    super::enlist(server, tenant).await?;
+    super::logins::enlist(server, tenant).await?;
     let Some(mut record) = Record::read(server, tenant).await? else {
         return Ok(Vec::new());
     };

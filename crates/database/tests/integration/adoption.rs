@@ -261,7 +261,7 @@ async fn what_the_team_does_after_the_adoption_takes_effect() {
 
     postgres.as_operator("GRANT CONNECT ON DATABASE clinic TO stranger").await;
     for is_open in [false, true] {
-        admission::set(server, tenant, is_open).await.unwrap();
+        adoption::set_admission(server, tenant, is_open).await.unwrap();
         assert_eq!(can_connect(postgres, "stranger", "clinic").await, is_open);
     }
     release(postgres, tenant).await;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use reeve_database::Error;
+use reeve_database::adoption::set_admission;
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
-use reeve_database::{Error, admission};
 use reeve_domain::TenantId;
 use reeve_host::admission::list::List;
 use tracing::warn;
@@ -76,7 +77,7 @@ impl Admission {
             self.set_restore_lost(tenant, false).await?;
         }
         if let Some(is_open) = super::wanted(&self.list(), tenant, mark, self.is_unsealed(tenant)) {
-            admission::set(&self.server, tenant, is_open).await?;
+            set_admission(&self.server, tenant, is_open).await?;
         }
         Ok(())
     }
@@ -111,7 +112,7 @@ impl Admission {
             if !is_unlisted(&tenant) || !is_open || self.is_unsealed(&tenant) {
                 continue;
             }
-            match admission::set(&self.server, &tenant, false).await {
+            match set_admission(&self.server, &tenant, false).await {
                 // Some other privilege keeps the database open. Skip the tenant: the isolation check reports that
                 // privilege.
                 Err(error) if error.is_permanent() => continue,

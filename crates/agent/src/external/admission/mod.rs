@@ -198,7 +198,7 @@ impl Admission {
             if self.is_frozen(&tenant) {
                 self.reopened.lock().insert(tenant.clone());
             }
-            match admission::set(&self.server, &tenant, wanted).await {
+            match adoption::set_admission(&self.server, &tenant, wanted).await {
                 Ok(_) => info!(%tenant, is_open = wanted, "opened or closed a tenant's database"),
                 // Continue, so that one damaged tenant does not keep the others closed. The health check reports the
                 // damaged tenant.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use reeve_database::adoption::set_admission;
 use reeve_database::{Error, Statement, admission, provision};
 use reeve_domain::TenantId;
 use reeve_host::admission::list::List;
@@ -33,7 +34,7 @@ impl Admission {
         if !provision::exists(&self.server, tenant).await? {
             return Ok(Outcome::Done(Proof::of("CONNECT: the tenant has no database here")));
         }
-        let has_changed = admission::set(&self.server, tenant, is_open).await?;
+        let has_changed = set_admission(&self.server, tenant, is_open).await?;
         let proof = Proof::of(match is_open {
             true => "CONNECT: granted to the tenant's logins, in effect",
             false => "CONNECT: withheld while the tenant is blocked",
@@ -48,7 +49,7 @@ impl Admission {
     pub(crate) async fn close(&self, tenant: &TenantId) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.mark(tenant, None).await?;
-        admission::set(&self.server, tenant, false).await.map(drop)
+        set_admission(&self.server, tenant, false).await.map(drop)
     }
 
     /// Takes the tenant out of service, but revokes nothing and ends no session. An adopted database that is given
@@ -64,7 +65,7 @@ impl Admission {
         {
             let _changing = self.changing.lock().await;
             self.mark(tenant, Some(Mark::Frozen)).await?;
-            admission::set(&self.server, tenant, false).await?;
+            set_admission(&self.server, tenant, false).await?;
             self.reopened.lock().remove(tenant);
         }
         let ended = sessions::end_of_tenant(&self.server, tenant).await?;
@@ -79,7 +80,7 @@ impl Admission {
         let _changing = self.changing.lock().await;
         let is_marked = marks::of(&self.server, tenant).await? == Some(Mark::Frozen);
         let was_opened = self.reopened.lock().contains(tenant);
-        if !is_marked || was_opened || admission::set(&self.server, tenant, false).await? {
+        if !is_marked || was_opened || set_admission(&self.server, tenant, false).await? {
             let why = "the tenant's logins were able to connect while the database was being copied";
             return Err(Error::permanent("WRITTEN_DURING_MOVE", why));
         }

@@ -20,6 +20,8 @@ pub type Columns = BTreeMap<TableName, Vec<String>>;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     pub(crate) tables: BTreeMap<TableName, TableRows>,
+    /// The source's tables that the tenant lacks.
+    pub(crate) missing: BTreeSet<TableName>,
     pub(crate) large_objects: Sum,
 }
 
@@ -64,17 +66,22 @@ impl Contents {
             return Err(invalid("the export is not a custom archive"));
         };
         let (mut contents, histories) = (Contents::default(), history_names(history_table));
+        let is_compared = |(schema, table): &TableName| {
+            !OWN_SCHEMAS.contains(&schema.as_str()) && !histories.contains(&table.as_str())
+        };
         archive::read_custom(&toc, &entries, reader, &mut |entry, large_object, data| {
             if let Some(id) = large_object {
                 return hash_large_object(id, data, &mut contents.large_objects);
             }
-            if !OWN_SCHEMAS.contains(&entry.schema.as_str()) && !histories.contains(&entry.name.as_str()) {
-                let name = (entry.schema.clone(), entry.name.clone());
+            let name = (entry.schema.clone(), entry.name.clone());
+            if is_compared(&name) {
                 let rows = hash_rows(entry, source.get(&name).map(Vec::as_slice).unwrap_or_default(), data)?;
                 contents.tables.insert(name, rows);
             }
             Ok(())
         })?;
+        let missing = source.keys().filter(|name| is_compared(name) && !contents.tables.contains_key(*name));
+        contents.missing = missing.cloned().collect();
         Ok(contents)
     }
 }
@@ -122,8 +129,12 @@ mod tests {
     fn rows_are_hashed_by_the_columns_that_the_source_has_too() {
         let file = std::fs::File::open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dumps/18.dump")).unwrap();
         let author = ("desk".to_owned(), "author".to_owned());
-        let source = Columns::from([(author.clone(), vec!["name".to_owned(), "dropped".to_owned()])]);
-        let contents = Contents::read(Box::new(file), &source, "").unwrap();
+        let mut source = Columns::from([(author.clone(), vec!["name".to_owned(), "dropped".to_owned()])]);
+        for (schema, table) in [("desk", "renamed"), ("desk", "own_history"), ("_reeve", "ledger")] {
+            source.insert((schema.to_owned(), table.to_owned()), Vec::new());
+        }
+        let contents = Contents::read(Box::new(file), &source, "own_history").unwrap();
+        assert_eq!(contents.missing, BTreeSet::from([("desk".to_owned(), "renamed".to_owned())]));
 
         let mut sum = Sum::default();
         sum.add_row(b"O'Brien");

@@ -43,12 +43,12 @@ pub struct Reader {
     tables: BTreeMap<TableName, Table>,
 }
 
-/// What the tenant has that its source lacks.
+/// How a tenant's data differs from its source's.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     /// The tables whose rows differ, and "large objects" if those differ.
     pub rows: Vec<String>,
-    /// The columns that only the tenant has, and that hold a value. A migration or a client may have written it.
+    /// The columns that only one side has, and that hold a value. A migration or a client may be the cause.
     pub columns: Vec<String>,
 }
 
@@ -164,8 +164,8 @@ impl Reader {
         self.tables.iter().map(|(name, table)| (name.clone(), table.columns.clone())).collect()
     }
 
-    /// Compares the source with the tenant's contents. What only the source has is no difference, because going back
-    /// does not lose it.
+    /// Compares the source with the tenant's contents. Data that only the source has is a difference too: a migration
+    /// may have renamed its table or column, and a client may have deleted the data since.
     pub fn compare<'a>(
         &'a mut self,
         tenant: &'a Contents,
@@ -180,11 +180,21 @@ impl Reader {
                     None => Sum::default(),
                 };
                 let label = format!("{}.{}", name.0, name.1);
-                match expected == rows.sum {
-                    true => {
-                        found.columns.extend(rows.filled.iter().map(|column| format!("{label}.{column}")))
+                if expected != rows.sum {
+                    found.rows.push(label);
+                    continue;
+                }
+                found.columns.extend(rows.filled.iter().map(|column| format!("{label}.{column}")));
+                let Some(table) = self.tables.get(name) else { continue };
+                for column in table.columns.iter().filter(|column| !rows.shared.contains(column)) {
+                    if has_any(&mut self.session, table, &quoted(column)).await.map_err(refused)? {
+                        found.columns.push(format!("{label}.{column} (only in the source)"));
                     }
-                    false => found.rows.push(label),
+                }
+            }
+            for table in tenant.missing.iter().filter_map(|name| self.tables.get(name)) {
+                if has_any(&mut self.session, table, "*").await.map_err(refused)? {
+                    found.rows.push(format!("{table} (only in the source)"));
                 }
             }
             if hash_large_objects(&mut self.session).await.map_err(refused)? != tenant.large_objects {
@@ -193,6 +203,12 @@ impl Reader {
             Ok(found)
         })
     }
+}
+
+/// Whether the table has a value in the quoted column `counted`, or a row if `counted` is `*`.
+async fn has_any(session: &mut PgConnection, table: &Table, counted: &str) -> sqlx::Result<bool> {
+    let query = format!("SELECT count({counted}) > 0 FROM ONLY {} {}", table.quoted(), table.condition);
+    sqlx::query_scalar(ours(query)).fetch_one(session).await
 }
 
 async fn hash_rows(session: &mut PgConnection, table: &Table, columns: &[String]) -> sqlx::Result<Sum> {

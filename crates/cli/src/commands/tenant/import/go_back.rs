@@ -31,6 +31,8 @@ use crate::{transfer, wait};
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(30);
 const SESSIONS_POLL: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 10;
+const NOT_COMPARED: &str =
+    "Not checked: sequences, materialized views, definitions and the migration history.";
 
 #[derive(Serialize)]
 struct WentBack {
@@ -47,8 +49,10 @@ impl Show for WentBack {
         let WentBack { tenant, database, .. } = self;
         let checked = match (self.changed, self.differences.as_slice()) {
             (false, _) => format!("Not checked: whether {tenant} took a write before its suspension."),
-            (true, []) => "Their rows and large objects were the same.".to_owned(),
-            (true, all) => format!("They differed in: {}.", some(all)),
+            (true, []) => {
+                format!("Their tables' rows and their large objects were the same.\n{NOT_COMPARED}")
+            }
+            (true, all) => format!("They differed in: {}.\n{NOT_COMPARED}", some(all)),
         };
         Page::sentences(format!(
             "The database {database} is live, and {tenant} is suspended.\n{checked}\n\
@@ -193,9 +197,9 @@ impl Check<'_> {
             ));
         }
         if !columns.is_empty() && !accepts.accepts_any() {
-            let what = "it has values in columns that the source lacks";
+            let what = "some columns with values exist only in the tenant or only in its source";
             return Err(Failure::new(Exit::Conflict, what, some(&columns))
-                .fix("if only a migration wrote them, add --accept-differences"));
+                .fix("if a migration is the only cause, add --accept-differences"));
         }
         let accepted = [rows, columns].concat();
         self.last = Some((contents, accepted.clone()));

@@ -71,6 +71,17 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
         go_back(&app, &old, 1, code, text)?;
         expect_live(&app, &old, 1, "active", "f")?;
     }
+    // In both cases, the tenant has no value that its source lacks.
+    for (change, text) in [
+        ("ALTER TABLE cache RENAME TO jobs", "public.cache (only in the source)"),
+        (
+            "ALTER TABLE jobs RENAME TO cache; INSERT INTO cache VALUES ('k'); ALTER TABLE invoice DROP amount",
+            "public.invoice.amount (only in the source)",
+        ),
+    ] {
+        app.sql("shop-1", change).await?;
+        go_back(&app, &old, 1, 4, text)?;
+    }
     go_back(&app, &old, 0, 0, "were the same")?;
     expect_live(&app, &old, 0, "suspended", "t")?;
     old.sql("shop_0", "INSERT INTO invoice (name) VALUES ('back')")?;

@@ -13,7 +13,7 @@ use crate::wait::{self, ExpectedOutcome};
 pub(super) struct FinishArgs {
     /// Once the tenant is active, apply the migrations that it lacks
     #[arg(long, conflicts_with = "no_wait")]
-    migrate: bool,
+    pub(super) migrate: bool,
     /// Once the tenant is active, take its first backup
     #[arg(long, conflicts_with = "no_wait")]
     backup: bool,

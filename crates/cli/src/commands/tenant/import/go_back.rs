@@ -11,7 +11,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use reeve_client::v1::{self, tenant::State};
+use reeve_client::v1::{self, operation, tenant::State};
 use reeve_import::dump::contents::Contents;
 use reeve_import::follow::{Differences, Former, Reader};
 use serde::Serialize;
@@ -21,8 +21,8 @@ use super::origin::{IMPORTED_FROM, Tenants};
 use super::signals::Signals;
 use super::{Import, cannot_read, history_table, on_thread, recover};
 use crate::args::dry_run;
-use crate::commands::schema;
 use crate::commands::tenant::{self, export};
+use crate::commands::{op, schema};
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, printable};
 use crate::session::Session;
@@ -31,6 +31,7 @@ use crate::{transfer, wait};
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(30);
 const SESSIONS_POLL: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 10;
+const OPERATIONS_MAX: usize = 1000;
 const NOT_COMPARED: &str =
     "Not checked: sequences, materialized views, definitions and the migration history.";
 
@@ -192,9 +193,19 @@ impl Check<'_> {
         let Differences { rows, columns } = self.reader.compare(&contents).await?;
         let accepts = self.import.differences;
         if !rows.is_empty() && !accepts.accept_row_differences {
-            return Err(Failure::new(Exit::Conflict, "its rows differ from the source's", some(&rows)).fix(
-                "to keep these writes, use `reeve tenant export`; to lose them, add --accept-row-differences",
-            ));
+            let fix = match self.may_be_migrated().await {
+                true => {
+                    "a migration since the import may be the cause, but Reeve cannot tell its changes from the \
+                     application's. If the application has not written, add --accept-row-differences; otherwise \
+                     keep its writes with `reeve tenant export`"
+                }
+                false => {
+                    "to keep these writes, use `reeve tenant export`; to lose them, add --accept-row-differences"
+                }
+            };
+            return Err(
+                Failure::new(Exit::Conflict, "its rows differ from the source's", some(&rows)).fix(fix)
+            );
         }
         if !columns.is_empty() && !accepts.accepts_any() {
             let what = "some columns with values exist only in the tenant or only in its source";
@@ -204,6 +215,15 @@ impl Check<'_> {
         let accepted = [rows, columns].concat();
         self.last = Some((contents, accepted.clone()));
         Ok(accepted)
+    }
+
+    /// False only if the registry still lists the tenant's import, and no migration.
+    async fn may_be_migrated(&self) -> bool {
+        let listed =
+            op::list(self.session, &self.tenant.id, operation::State::Unspecified, OPERATIONS_MAX).await;
+        let operations = listed.map(|(operations, _)| operations).unwrap_or_default();
+        let has = |kind: operation::Kind| operations.iter().any(|one| one.kind() == kind);
+        has(operation::Kind::Migrate) || !has(operation::Kind::Onboard)
     }
 
     /// The agent enforces a suspension shortly after the registry records it. So this checks that the tenant has no

@@ -115,13 +115,14 @@ fn optional_with(arg: clap::Arg, options: &[&'static str], flags: &[&'static str
     arg
 }
 
-pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
+pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     import.following.check()?;
     // An older node would ignore the flag, and create a live tenant.
     if import.rehearse && session.cluster_version().await? < RELEASE_0_4 {
         return Err(Failure::too_old("nothing was imported", "--rehearse"));
     }
     signals::survive_hangup()?;
+    import.warn_of_migrations(session).await?;
     match import.selection.is_empty() {
         true => Box::pin(one(import, session)).await.map(drop),
         false => Box::pin(many::run(import, session)).await,
@@ -165,6 +166,25 @@ impl Import {
     /// The label that names the new tenant's source.
     fn label(&self) -> &'static str {
         if self.rehearse { REHEARSAL_OF } else { IMPORTED_FROM }
+    }
+
+    /// Warns that `--migrate` can prevent `--go-back`, unless the source is known to have every migration. Without
+    /// `--schema-version`, only the agent learns the source's version.
+    async fn warn_of_migrations(&mut self, session: &Session) -> Result<(), Failure> {
+        let can_go_back = self.from.contains("://") && !self.rehearse && !self.following.clean_up;
+        if !self.finishing.migrate || !can_go_back {
+            return Ok(());
+        }
+        self.create.choose_channel(session).await?;
+        let newest = self.channel(session).await.versions.len();
+        if self.create.version(session).await?.is_none_or(|version| (version as usize) < newest) {
+            session.complain(
+                "warning: if a pending migration changes rows, or renames or drops a table that has rows, \
+                 --go-back can no longer check whether the application has written. To keep that check, leave \
+                 out --migrate, and run `reeve tenant migrate` later",
+            );
+        }
+        Ok(())
     }
 
     /// Imports a dump. Returns the operation if it is done, and `None` for a dry run or with `--no-wait`.

@@ -59,7 +59,7 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
     app.expect(&format!("{import} --rehearse"), 0, &[])?;
     app.expect("tenant copies", 0, &["shop-0-test", "shop-1-test"])?;
 
-    app.expect(&format!("{import} --follow --migrate"), 0, &[])?;
+    app.expect(&format!("{import} --follow --migrate"), 0, &["--go-back can no longer check"])?;
     app.expect_sql("shop-0", "SELECT count(*), count(paid) FROM invoice", "1|0").await?;
     let rehearsal = format!("tenant import shop-0-test --from {}/shop_0 --go-back", server_url(&old));
     app.expect(&rehearsal, 4, &["a copy or a rehearsal"])?;
@@ -71,6 +71,7 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
         go_back(&app, &old, 1, code, text)?;
         expect_live(&app, &old, 1, "active", "f")?;
     }
+    go_back(&app, &old, 1, 4, "a migration since the import may be the cause")?;
     // In both cases, the tenant has no value that its source lacks.
     for (change, text) in [
         ("ALTER TABLE cache RENAME TO jobs", "public.cache (only in the source)"),

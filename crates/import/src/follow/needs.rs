@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::plan;
+use reeve_database::online::source::PREFIX;
 use reeve_database::online::tables::{self, Tables};
 use sqlx::{PgConnection, Row};
 
@@ -27,9 +28,11 @@ const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS
         CASE WHEN to_regrole('rds_superuser') IS NOT NULL THEN 'rds' \
             WHEN to_regrole('cloudsqlsuperuser') IS NOT NULL THEN 'cloud-sql' \
             WHEN to_regrole('azure_pg_admin') IS NOT NULL THEN 'azure' ELSE '' END AS provider, \
-        EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes, \
-        EXISTS (SELECT FROM pg_replication_slots WHERE datoid = d.oid) AS publishes \
+        EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes \
     FROM pg_roles, pg_database d WHERE rolname = current_user AND datname = current_database()";
+/// The database's logical slots, except those of imports, whose names begin with `$1`.
+const OTHER_SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots \
+    WHERE database = current_database() AND NOT starts_with(slot_name::text, $1) ORDER BY 1";
 /// This query and the next two take the OIDs of the relations as `$1`.
 const OTHER_OWNERS: &str = "SELECT DISTINCT relowner::regrole::text FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1";
@@ -60,6 +63,8 @@ pub struct Plan<'a> {
     pub published: usize,
     /// The tables that get `REPLICA IDENTITY FULL`.
     pub keyless: Vec<String>,
+    /// The logical slots of other tools. Their consumers cannot connect once the database is closed.
+    pub other_slots: Vec<String>,
     pub notes: Vec<String>,
 }
 
@@ -120,11 +125,14 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
         return Ok(Needs { list: needs, plan: None });
     };
     let keyless = plan::keyless(&foreign.source, &mut inside, &tables).await.map_err(failed)?;
+    let other_slots: Vec<String> =
+        sqlx::query_scalar(OTHER_SLOTS).bind(PREFIX).fetch_all(&mut *inside).await.map_err(refused)?;
     let plan = Plan {
         closer,
         name: foreign.source.name().to_owned(),
         published: tables.published.len(),
         keyless: keyless.into_iter().map(|table| table.to_string()).collect(),
+        other_slots,
         notes,
     };
     Ok(Needs { list: needs, plan: Some(plan) })
@@ -212,13 +220,6 @@ async fn of_server(
     if facts.get("subscribes") {
         notes.push(
             "the database's subscriptions stop at the switch, and the tenant gets none of their later rows"
-                .to_owned(),
-        );
-    }
-    if facts.get("publishes") {
-        notes.push(
-            "the database's own replication slots get no changes after the switch; drop them afterwards, \
-             or they will retain WAL"
                 .to_owned(),
         );
     }

@@ -74,7 +74,9 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     }
     old.run("")?;
     old.sql(DATABASE, "CREATE POLICY positive ON invoice USING (amount >= 0)")?;
+    old.sql(DATABASE, "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')")?;
     let listed = [
+        "cannot connect afterwards: debezium.",
         "✓ wal_level",
         "REPLICA IDENTITY FULL",
         "public.event",
@@ -83,6 +85,7 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     ];
     let dry_run = Running::start(&mut import(app, "acme", &old.url(), "--dry-run"))?;
     dry_run.expect(0, &listed).await?;
+    old.sql(DATABASE, "SELECT pg_drop_replication_slot('debezium')")?;
     let as_in_the_channel = "DROP POLICY positive ON invoice; \
         ALTER TABLE invoice DISABLE ROW LEVEL SECURITY, NO FORCE ROW LEVEL SECURITY";
     old.sql(DATABASE, as_in_the_channel)?;

@@ -23,7 +23,7 @@ pub(super) fn show<'a>(
         }
     }
     let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
-    let Some(Plan { closer, name, published, keyless, notes }) = needs.plan else {
+    let Some(Plan { closer, name, published, keyless, other_slots, notes }) = needs.plan else {
         let why = format!("it does not meet {unmet} of the requirements above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
             .fix("meet those requirements, or import without --follow"));
@@ -46,6 +46,14 @@ pub(super) fn show<'a>(
     session.say(" - undo all of that at the end, except that the database stays closed after a switch");
     for note in notes {
         session.say(&format!("note: {}", note.replace(char::is_control, "?")));
+    }
+    if !other_slots.is_empty() {
+        session.complain(&format!(
+            "warning: the switch does not wait for the consumers of these replication slots, and they cannot \
+             connect afterwards: {}. To let them catch up, use --switch manual, and stop the application's writes \
+             before you switch. A slot retains WAL until you drop it, but dropping it loses its unsent changes",
+            other_slots.join(", ")
+        ));
     }
     Ok(closer)
 }

@@ -4,6 +4,8 @@ mod people;
 mod renewal;
 
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
@@ -248,7 +250,7 @@ impl Session {
         self.put(&escape_on_terminal(text)).map(drop)
     }
 
-    /// Writes text to standard output unchanged. Returns false if the reader has closed the pipe.
+    /// Writes text to standard output unchanged. Returns false if the pipe or the terminal was closed.
     pub fn put(&self, text: &str) -> Result<bool, Failure> {
         if self.part.is_some() {
             return Ok(true);
@@ -256,7 +258,7 @@ impl Session {
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+            Err(error) if is_closed(&error, out.as_fd()) => Ok(false),
             Err(error) => Err(Failure::error("the result could not be written", error.to_string())),
         }
     }
@@ -415,5 +417,28 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         Ok(time) if time <= TIME_MAX => Ok(time),
         Ok(_) => Err(format!("{text:?} is more than a year")),
         Err(_) => Err(format!("{text:?} is negative")),
+    }
+}
+
+/// Whether a write failed because its pipe or terminal was closed. A closed terminal gives EIO, as a failing disk does,
+/// and no longer passes `is_terminal`.
+fn is_closed(error: &io::Error, output: BorrowedFd<'_>) -> bool {
+    let metadata = output.try_clone_to_owned().and_then(|fd| std::fs::File::from(fd).metadata());
+    let is_device = metadata.is_ok_and(|metadata| metadata.file_type().is_char_device());
+    error.kind() == io::ErrorKind::BrokenPipe
+        || (is_device && error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_io_error_means_a_closed_terminal_only_on_a_device() {
+        let error = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
+        let (device, file) = (std::fs::File::open("/dev/null").unwrap(), tempfile::tempfile().unwrap());
+        assert!(is_closed(&error, device.as_fd()));
+        assert!(!is_closed(&error, file.as_fd()));
+        assert!(!is_closed(&io::ErrorKind::StorageFull.into(), device.as_fd()));
     }
 }

@@ -156,7 +156,7 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
         session.say(&format!("{slug} is a copy, and expires in {REHEARSAL_DAYS} days"));
     }
     let paused_ms = operation.move_status.as_ref().and_then(|status| status.paused_ms);
-    // Print last, because printing fails once the terminal has closed.
+    // Print last, so that a failure to print does not skip the migrations or the backup.
     let finished = Signals::catch()?.or(import.finishing.run(slug, session)).await;
     let printed = session.print(&FinishedOperation(operation.into()));
     finished.and(printed).map(|()| paused_ms)

@@ -14,9 +14,9 @@ pub const INSTALL: &str =
 const TIME_ZONE: &str = "SELECT setting, source IN ('user', 'database user') FROM pg_catalog.pg_settings \
     WHERE name = 'TimeZone' AND source <> 'client' AND setting <> 'localtime'";
 /// The OID tells a recreated database from its namesake. The name tells apart the databases of servers that were cloned
-/// from one image, where the OIDs may coincide.
-const SOURCE_ID: &str = "SELECT pg_catalog.concat_ws('/', system_identifier, d.oid, datname) \
-    FROM pg_catalog.pg_control_system(), pg_catalog.pg_database d WHERE datname = pg_catalog.current_database()";
+/// from one image, where the OIDs may coincide. The caller appends a condition that selects the database.
+pub(crate) const SOURCE_ID: &str = "SELECT pg_catalog.concat_ws('/', system_identifier, d.oid, datname) \
+    FROM pg_catalog.pg_control_system(), pg_catalog.pg_database d";
 
 /// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. `pg_dump` prints its own
 /// messages to standard error.
@@ -65,7 +65,8 @@ pub(crate) fn time_zone(url: &str) -> Option<(String, bool)> {
 /// Identifies the database, whichever address leads to it. Returns `None` if `psql` is missing or cannot log in, or if
 /// the server hides its system identifier.
 pub(crate) fn source_id(url: &str) -> Option<String> {
-    query(url, SOURCE_ID).map(|id| id.replace(char::is_control, "?"))
+    let sql = format!("{SOURCE_ID} WHERE datname = pg_catalog.current_database()");
+    query(url, &sql).map(|id| id.replace(char::is_control, "?"))
 }
 
 /// Runs a query with `psql`, and returns its output unless that is empty.

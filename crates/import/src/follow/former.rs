@@ -15,6 +15,7 @@ use super::source::{failed, refused};
 use super::url::Address;
 use super::{FollowError, closing};
 use crate::dump::contents::{Columns, Contents, PIECE_BYTES, Sum, TableName};
+use crate::pg_dump::SOURCE_ID;
 
 /// The first key spells "reeb" in ASCII. There is no row if the database does not exist.
 const LOCK: &str =
@@ -76,6 +77,15 @@ impl Former {
     /// The server and the database, without the login.
     pub fn origin(&self) -> String {
         self.address.origin()
+    }
+
+    /// The value that an import records as the label `source-id`. `None` if the server hides its system identifier.
+    pub fn id(&mut self) -> LocalBoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let query = sqlx::query_scalar(ours(format!("{SOURCE_ID} WHERE datname = $1")));
+            let id: String = query.bind(&self.address.database).fetch_one(&mut self.session).await.ok()?;
+            Some(id.replace(char::is_control, "?"))
+        })
     }
 
     /// The import that closed the database. `None` if none did, or if the database was made writable since.

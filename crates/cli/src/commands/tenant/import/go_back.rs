@@ -17,7 +17,7 @@ use reeve_import::follow::{Differences, Former, Reader};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::origin::{IMPORTED_FROM, Tenants};
+use super::origin::{IMPORTED_FROM, SOURCE_ID, Tenants, has_label};
 use super::signals::Signals;
 use super::{Import, cannot_read, history_table, on_thread, recover};
 use crate::args::dry_run;
@@ -68,7 +68,11 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
     let (tenant, _) = signals.or(tenant::get(session, &import.create.slug)).await?;
     let origin = source.origin();
     let closed_for = signals.or(source.closure()).await?.map(|closure| closure.tenant);
-    check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
+    let source_id = signals.or(async { Ok::<_, Failure>(source.id().await) }).await?;
+    let check_origin = |tenants: &Tenants| {
+        check_tenant(&tenant, &origin, source_id.as_deref(), closed_for.as_deref(), tenants)
+    };
+    check_origin(&signals.or(Tenants::fetch(session)).await?)?;
     let (slug, is_active) = (&tenant.slug, tenant.state() == State::Active);
     let mut result = WentBack {
         tenant: slug.clone(),
@@ -112,7 +116,7 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
         }
         let differences = signals.or(check.compare_without_sessions()).await?;
         // Another tenant may have gone live during the comparisons.
-        check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
+        check_origin(&signals.or(Tenants::fetch(session)).await?)?;
         Ok(differences)
     }
     .await;
@@ -140,6 +144,7 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
 fn check_tenant(
     tenant: &v1::Tenant,
     origin: &str,
+    source_id: Option<&str>,
     closed_for: Option<&str>,
     tenants: &Tenants,
 ) -> Result<(), Failure> {
@@ -151,19 +156,22 @@ fn check_tenant(
         return Err(refused("it is a copy or a rehearsal".to_owned()).fix("name the imported tenant"));
     }
     let labelled = tenant.labels.get(IMPORTED_FROM).map(String::as_str);
+    // Servers that were cloned from one image can share an id, so use the id only if there is no other evidence.
+    let matching_id = source_id
+        .filter(|id| closed_for.is_none() && labelled != Some(origin) && has_label(tenant, SOURCE_ID, id));
     match (closed_for, labelled) {
         (Some(id), _) if id == tenant.id => {}
         (Some(id), _) => {
             return Err(refused(format!("the source was closed by the import of tenant {}", printable(id))));
         }
-        (None, Some(labelled)) if labelled == origin => {}
+        (None, _) if labelled == Some(origin) || matching_id.is_some() => {}
         (None, Some(labelled)) => return Err(refused(format!("it was imported from {labelled}"))),
         (None, None) => {
             return Err(refused("nothing shows that it was imported from this database".to_owned()));
         }
     }
     // The two differ if --from names the server in another way than the import did.
-    let mut origins = [origin].into_iter().chain(labelled);
+    let mut origins = [origin].into_iter().chain(labelled).chain(matching_id);
     match origins.find_map(|origin| tenants.other_live(origin, &tenant.id)) {
         Some(other) => Err(refused(format!("the live tenant {} also came from this database", other.slug))
             .fix(format!("if {} is not needed, suspend or delete it", other.slug))),
@@ -360,17 +368,33 @@ mod tests {
         let fleet = fleet();
         for closed_for in [None, Some("real")] {
             for tenant in &fleet.all {
-                let checked = check_tenant(tenant, ORIGIN, closed_for, &fleet);
+                let checked = check_tenant(tenant, ORIGIN, None, closed_for, &fleet);
                 assert_eq!(checked.is_ok(), tenant.id == "real", "{} {closed_for:?}", tenant.id);
             }
         }
-        assert!(check_tenant(&fleet.all[0], "alias:1/a", Some("real"), &fleet).is_ok());
-        assert!(check_tenant(&fleet.all[0], ORIGIN, Some("another"), &fleet).is_err());
+        assert!(check_tenant(&fleet.all[0], "alias:1/a", None, Some("real"), &fleet).is_ok());
+        assert!(check_tenant(&fleet.all[0], ORIGIN, None, Some("another"), &fleet).is_err());
+    }
+
+    #[test]
+    fn a_source_is_also_recognized_by_its_id() {
+        let by_id = |id: &str| active(id, Some((SOURCE_ID, "7/1/a")));
+        let mut fleet = Tenants { all: vec![by_id("real")], copies: Vec::new() };
+        let is_accepted = |fleet: &Tenants, id: &str, closed_for: Option<&str>| {
+            check_tenant(&fleet.all[0], ORIGIN, Some(id), closed_for, fleet).is_ok()
+        };
+        assert!(is_accepted(&fleet, "7/1/a", None));
+        assert!(!is_accepted(&fleet, "8/1/a", None));
+        assert!(!is_accepted(&fleet, "7/1/a", Some("another")));
+        fleet.all.push(by_id("of-a-cloned-server"));
+        assert!(!is_accepted(&fleet, "7/1/a", None));
+        assert!(is_accepted(&fleet, "7/1/a", Some("real")));
     }
 
     #[test]
     fn another_live_tenant_of_the_source_prevents_going_back() {
-        let is_refused = |fleet: &Tenants| check_tenant(&fleet.all[0], ORIGIN, Some("real"), fleet).is_err();
+        let is_refused =
+            |fleet: &Tenants| check_tenant(&fleet.all[0], ORIGIN, None, Some("real"), fleet).is_err();
         for at in 0..fleet().copies.len() {
             let mut fleet = fleet();
             fleet.copies[at].live = true;

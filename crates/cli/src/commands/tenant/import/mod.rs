@@ -19,7 +19,6 @@ use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
-use reeve_domain::tenant::sources::SOURCE_ID;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::follow::Address;
 use reeve_import::pg_dump;
@@ -27,7 +26,7 @@ use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
-use self::origin::{IMPORTED_FROM, REHEARSAL_OF};
+use self::origin::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
 use self::signals::Signals;
 use super::create::{self, Create};
 use super::databases::Selection;

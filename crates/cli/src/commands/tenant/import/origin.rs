@@ -1,7 +1,7 @@
 //! Finds the tenants that came from a source database.
 
 use reeve_client::v1::{self, tenant::State};
-pub(super) use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF};
+pub(super) use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
 use reeve_proto::paging;
 
 use crate::failure::Failure;
@@ -37,7 +37,7 @@ impl Tenants {
     }
 
     /// A tenant other than `except` that came from `origin`, and is in use or about to be. A copy counts only once it
-    /// has gone live.
+    /// has gone live. `origin` is the source's address or its id.
     pub(super) fn other_live(&self, origin: &str, except: &str) -> Option<&v1::Tenant> {
         self.all.iter().find(|tenant| {
             tenant.id != except
@@ -51,7 +51,7 @@ impl Tenants {
     fn came_from(&self, id: &str, origin: &str, imported: &str) -> bool {
         let line = std::iter::successors(Some(id), |id| self.copy(id).map(|copy| copy.original_id.as_str()));
         let is_labelled = |tenant: &v1::Tenant| {
-            has_label(tenant, IMPORTED_FROM, origin) || has_label(tenant, REHEARSAL_OF, origin)
+            [IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID].into_iter().any(|label| has_label(tenant, label, origin))
         };
         line.take(self.copies.len() + 1)
             .any(|id| id == imported || self.all.iter().any(|tenant| tenant.id == id && is_labelled(tenant)))

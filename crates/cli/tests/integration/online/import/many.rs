@@ -87,6 +87,9 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
     expect_live(&app, &old, 0, "suspended", "t")?;
     old.sql("shop_0", "INSERT INTO invoice (name) VALUES ('back')")?;
     go_back(&app, &old, 0, 0, "is live")?;
+    // The reopened source names no import, and this address is not the tenant's label. Only the id matches.
+    let alias = server_url(&old).replace("127.0.0.1", "localhost");
+    app.expect(&format!("tenant import shop-0 --from {alias}/shop_0 --go-back"), 0, &["is live"])?;
     drop(app);
     fleet.shutdown().await
 }

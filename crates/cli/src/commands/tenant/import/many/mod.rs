@@ -14,7 +14,7 @@ use reeve_client::v1::{self, tenant::State};
 use reeve_import::follow::{self, Address, Database, with_database};
 
 use self::report::{Outcome, Report};
-use super::origin::has_label;
+use super::origin::{SOURCE_ID, has_label};
 use super::signals::Signals;
 use super::{Import, recover};
 use crate::commands::tenant::databases::Chosen;
@@ -92,7 +92,9 @@ async fn job(
         return Ok(Outcome::NotStarted);
     }
     let is_dry_run = all.create.trial.dry_run;
-    let is_labelled = existing.as_ref().is_some_and(|tenant| tenant.labels.contains_key(label));
+    let is_labelled = existing
+        .as_ref()
+        .is_some_and(|tenant| tenant.labels.contains_key(label) || tenant.labels.contains_key(SOURCE_ID));
     let was_imported = closed_for.is_some() || is_labelled || (is_closed && existing.is_some());
     if (all.go_back && !was_imported) || (cleans_up && is_closed) {
         return Ok(Outcome::Skipped);

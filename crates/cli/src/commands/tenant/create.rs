@@ -44,7 +44,7 @@ pub struct Create {
     channel: Option<String>,
     /// Schema version, as a number or, for a pushed channel, a name such as V3. The default is the newest version
     #[arg(long, value_name = "VERSION")]
-    schema_version: Option<String>,
+    pub(super) schema_version: Option<String>,
     /// ICU locale for sorting text, such as vi-VN. It cannot be changed later. By default, text sorts by code point
     #[arg(long, value_name = "LOCALE")]
     pub locale: Option<String>,

@@ -31,7 +31,7 @@ use self::signals::Signals;
 use super::create::{self, Create};
 use super::databases::Selection;
 use crate::args::differences::DifferencesArgs;
-use crate::commands::schema::trial;
+use crate::commands::schema::{Versions, trial};
 use crate::failure::{Exit, Failure};
 use crate::output::operation::FinishedOperation;
 use crate::session::Session;
@@ -175,8 +175,9 @@ impl Import {
             return Ok(());
         }
         self.create.choose_channel(session).await?;
-        let newest = self.channel(session).await.versions.len();
-        if self.create.version(session).await?.is_none_or(|version| (version as usize) < newest) {
+        let versions = Versions(self.channel(session).await);
+        let found = self.create.schema_version.as_deref().and_then(|text| versions.find(text).ok());
+        if found.is_none_or(|found| (found.number as usize) < versions.0.versions.len()) {
             session.complain(
                 "warning: if a pending migration changes rows, or renames or drops a table that has rows, \
                  --go-back can no longer check whether the application has written. To keep that check, leave \

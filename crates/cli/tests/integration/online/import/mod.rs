@@ -76,7 +76,7 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     old.sql(DATABASE, "CREATE POLICY positive ON invoice USING (amount >= 0)")?;
     old.sql(DATABASE, "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')")?;
     let listed = [
-        "cannot connect afterwards: debezium.",
+        "replication slots: debezium. Let them catch up",
         "✓ wal_level",
         "REPLICA IDENTITY FULL",
         "public.event",

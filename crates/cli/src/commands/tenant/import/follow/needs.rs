@@ -49,9 +49,9 @@ pub(super) fn show<'a>(
     }
     if !other_slots.is_empty() {
         session.complain(&format!(
-            "warning: the switch does not wait for the consumers of these replication slots, and they cannot \
-             connect afterwards: {}. To let them catch up, use --switch manual, and stop the application's writes \
-             before you switch. A slot retains WAL until you drop it, but dropping it loses its unsent changes",
+            "warning: the switch does not wait for the consumers of these replication slots: {}. Let them \
+             catch up, and keep them connected, because the closed database refuses new connections. Drop a \
+             slot only once its consumer has read everything, or its unsent changes are lost",
             other_slots.join(", ")
         ));
     }

@@ -11,18 +11,18 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use reeve_client::v1::{self, tenant::State};
+use reeve_client::v1::{self, operation, tenant::State};
 use reeve_import::dump::contents::Contents;
 use reeve_import::follow::{Differences, Former, Reader};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::origin::{IMPORTED_FROM, Tenants};
+use super::origin::{IMPORTED_FROM, SOURCE_ID, Tenants, has_label};
 use super::signals::Signals;
 use super::{Import, cannot_read, history_table, on_thread, recover};
 use crate::args::dry_run;
-use crate::commands::schema;
 use crate::commands::tenant::{self, export};
+use crate::commands::{op, schema};
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, printable};
 use crate::session::Session;
@@ -31,6 +31,9 @@ use crate::{transfer, wait};
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(30);
 const SESSIONS_POLL: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 10;
+const OPERATIONS_MAX: usize = 1000;
+const NOT_COMPARED: &str =
+    "Not checked: sequences, materialized views, definitions and the migration history.";
 
 #[derive(Serialize)]
 struct WentBack {
@@ -47,8 +50,10 @@ impl Show for WentBack {
         let WentBack { tenant, database, .. } = self;
         let checked = match (self.changed, self.differences.as_slice()) {
             (false, _) => format!("Not checked: whether {tenant} took a write before its suspension."),
-            (true, []) => "Their rows and large objects were the same.".to_owned(),
-            (true, all) => format!("They differed in: {}.", some(all)),
+            (true, []) => {
+                format!("Their tables' rows and their large objects were the same.\n{NOT_COMPARED}")
+            }
+            (true, all) => format!("They differed in: {}.\n{NOT_COMPARED}", some(all)),
         };
         Page::sentences(format!(
             "The database {database} is live, and {tenant} is suspended.\n{checked}\n\
@@ -63,7 +68,11 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
     let (tenant, _) = signals.or(tenant::get(session, &import.create.slug)).await?;
     let origin = source.origin();
     let closed_for = signals.or(source.closure()).await?.map(|closure| closure.tenant);
-    check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
+    let source_id = signals.or(async { Ok::<_, Failure>(source.id().await) }).await?;
+    let check_origin = |tenants: &Tenants| {
+        check_tenant(&tenant, &origin, source_id.as_deref(), closed_for.as_deref(), tenants)
+    };
+    check_origin(&signals.or(Tenants::fetch(session)).await?)?;
     let (slug, is_active) = (&tenant.slug, tenant.state() == State::Active);
     let mut result = WentBack {
         tenant: slug.clone(),
@@ -107,7 +116,7 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
         }
         let differences = signals.or(check.compare_without_sessions()).await?;
         // Another tenant may have gone live during the comparisons.
-        check_tenant(&tenant, &origin, closed_for.as_deref(), &signals.or(Tenants::fetch(session)).await?)?;
+        check_origin(&signals.or(Tenants::fetch(session)).await?)?;
         Ok(differences)
     }
     .await;
@@ -135,6 +144,7 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
 fn check_tenant(
     tenant: &v1::Tenant,
     origin: &str,
+    source_id: Option<&str>,
     closed_for: Option<&str>,
     tenants: &Tenants,
 ) -> Result<(), Failure> {
@@ -146,19 +156,22 @@ fn check_tenant(
         return Err(refused("it is a copy or a rehearsal".to_owned()).fix("name the imported tenant"));
     }
     let labelled = tenant.labels.get(IMPORTED_FROM).map(String::as_str);
+    // Servers that were cloned from one image can share an id, so use the id only if there is no other evidence.
+    let matching_id = source_id
+        .filter(|id| closed_for.is_none() && labelled != Some(origin) && has_label(tenant, SOURCE_ID, id));
     match (closed_for, labelled) {
         (Some(id), _) if id == tenant.id => {}
         (Some(id), _) => {
             return Err(refused(format!("the source was closed by the import of tenant {}", printable(id))));
         }
-        (None, Some(labelled)) if labelled == origin => {}
+        (None, _) if labelled == Some(origin) || matching_id.is_some() => {}
         (None, Some(labelled)) => return Err(refused(format!("it was imported from {labelled}"))),
         (None, None) => {
             return Err(refused("nothing shows that it was imported from this database".to_owned()));
         }
     }
     // The two differ if --from names the server in another way than the import did.
-    let mut origins = [origin].into_iter().chain(labelled);
+    let mut origins = [origin].into_iter().chain(labelled).chain(matching_id);
     match origins.find_map(|origin| tenants.other_live(origin, &tenant.id)) {
         Some(other) => Err(refused(format!("the live tenant {} also came from this database", other.slug))
             .fix(format!("if {} is not needed, suspend or delete it", other.slug))),
@@ -188,18 +201,37 @@ impl Check<'_> {
         let Differences { rows, columns } = self.reader.compare(&contents).await?;
         let accepts = self.import.differences;
         if !rows.is_empty() && !accepts.accept_row_differences {
-            return Err(Failure::new(Exit::Conflict, "its rows differ from the source's", some(&rows)).fix(
-                "to keep these writes, use `reeve tenant export`; to lose them, add --accept-row-differences",
-            ));
+            let fix = match self.may_be_migrated().await {
+                true => {
+                    "a migration since the import may be the cause, but Reeve cannot tell its changes from the \
+                     application's. If the application has not written, add --accept-row-differences; otherwise \
+                     keep its writes with `reeve tenant export`"
+                }
+                false => {
+                    "to keep these writes, use `reeve tenant export`; to lose them, add --accept-row-differences"
+                }
+            };
+            return Err(
+                Failure::new(Exit::Conflict, "its rows differ from the source's", some(&rows)).fix(fix)
+            );
         }
         if !columns.is_empty() && !accepts.accepts_any() {
-            let what = "it has values in columns that the source lacks";
+            let what = "some columns with values exist only in the tenant or only in its source";
             return Err(Failure::new(Exit::Conflict, what, some(&columns))
-                .fix("if only a migration wrote them, add --accept-differences"));
+                .fix("if a migration is the only cause, add --accept-differences"));
         }
         let accepted = [rows, columns].concat();
         self.last = Some((contents, accepted.clone()));
         Ok(accepted)
+    }
+
+    /// False only if the registry still lists the tenant's import, and no migration.
+    async fn may_be_migrated(&self) -> bool {
+        let listed =
+            op::list(self.session, &self.tenant.id, operation::State::Unspecified, OPERATIONS_MAX).await;
+        let operations = listed.map(|(operations, _)| operations).unwrap_or_default();
+        let has = |kind: operation::Kind| operations.iter().any(|one| one.kind() == kind);
+        has(operation::Kind::Migrate) || !has(operation::Kind::Onboard)
     }
 
     /// The agent enforces a suspension shortly after the registry records it. So this checks that the tenant has no
@@ -336,17 +368,33 @@ mod tests {
         let fleet = fleet();
         for closed_for in [None, Some("real")] {
             for tenant in &fleet.all {
-                let checked = check_tenant(tenant, ORIGIN, closed_for, &fleet);
+                let checked = check_tenant(tenant, ORIGIN, None, closed_for, &fleet);
                 assert_eq!(checked.is_ok(), tenant.id == "real", "{} {closed_for:?}", tenant.id);
             }
         }
-        assert!(check_tenant(&fleet.all[0], "alias:1/a", Some("real"), &fleet).is_ok());
-        assert!(check_tenant(&fleet.all[0], ORIGIN, Some("another"), &fleet).is_err());
+        assert!(check_tenant(&fleet.all[0], "alias:1/a", None, Some("real"), &fleet).is_ok());
+        assert!(check_tenant(&fleet.all[0], ORIGIN, None, Some("another"), &fleet).is_err());
+    }
+
+    #[test]
+    fn a_source_is_also_recognized_by_its_id() {
+        let by_id = |id: &str| active(id, Some((SOURCE_ID, "7/1/a")));
+        let mut fleet = Tenants { all: vec![by_id("real")], copies: Vec::new() };
+        let is_accepted = |fleet: &Tenants, id: &str, closed_for: Option<&str>| {
+            check_tenant(&fleet.all[0], ORIGIN, Some(id), closed_for, fleet).is_ok()
+        };
+        assert!(is_accepted(&fleet, "7/1/a", None));
+        assert!(!is_accepted(&fleet, "8/1/a", None));
+        assert!(!is_accepted(&fleet, "7/1/a", Some("another")));
+        fleet.all.push(by_id("of-a-cloned-server"));
+        assert!(!is_accepted(&fleet, "7/1/a", None));
+        assert!(is_accepted(&fleet, "7/1/a", Some("real")));
     }
 
     #[test]
     fn another_live_tenant_of_the_source_prevents_going_back() {
-        let is_refused = |fleet: &Tenants| check_tenant(&fleet.all[0], ORIGIN, Some("real"), fleet).is_err();
+        let is_refused =
+            |fleet: &Tenants| check_tenant(&fleet.all[0], ORIGIN, None, Some("real"), fleet).is_err();
         for at in 0..fleet().copies.len() {
             let mut fleet = fleet();
             fleet.copies[at].live = true;

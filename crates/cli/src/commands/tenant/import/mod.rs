@@ -19,7 +19,6 @@ use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
-use reeve_domain::tenant::sources::SOURCE_ID;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::follow::Address;
 use reeve_import::pg_dump;
@@ -27,12 +26,12 @@ use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
-use self::origin::{IMPORTED_FROM, REHEARSAL_OF};
+use self::origin::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
 use self::signals::Signals;
 use super::create::{self, Create};
 use super::databases::Selection;
 use crate::args::differences::DifferencesArgs;
-use crate::commands::schema::trial;
+use crate::commands::schema::{Versions, trial};
 use crate::failure::{Exit, Failure};
 use crate::output::operation::FinishedOperation;
 use crate::session::Session;
@@ -115,13 +114,14 @@ fn optional_with(arg: clap::Arg, options: &[&'static str], flags: &[&'static str
     arg
 }
 
-pub async fn run(import: Import, session: &Session) -> Result<(), Failure> {
+pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     import.following.check()?;
     // An older node would ignore the flag, and create a live tenant.
     if import.rehearse && session.cluster_version().await? < RELEASE_0_4 {
         return Err(Failure::too_old("nothing was imported", "--rehearse"));
     }
     signals::survive_hangup()?;
+    import.warn_of_migrations(session).await?;
     match import.selection.is_empty() {
         true => Box::pin(one(import, session)).await.map(drop),
         false => Box::pin(many::run(import, session)).await,
@@ -155,7 +155,7 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
         session.say(&format!("{slug} is a copy, and expires in {REHEARSAL_DAYS} days"));
     }
     let paused_ms = operation.move_status.as_ref().and_then(|status| status.paused_ms);
-    // Print last, because printing fails once the terminal has closed.
+    // Print last, so that a failure to print does not skip the migrations or the backup.
     let finished = Signals::catch()?.or(import.finishing.run(slug, session)).await;
     let printed = session.print(&FinishedOperation(operation.into()));
     finished.and(printed).map(|()| paused_ms)
@@ -165,6 +165,26 @@ impl Import {
     /// The label that names the new tenant's source.
     fn label(&self) -> &'static str {
         if self.rehearse { REHEARSAL_OF } else { IMPORTED_FROM }
+    }
+
+    /// Warns that `--migrate` can prevent `--go-back`, unless the source is known to have every migration. Without
+    /// `--schema-version`, only the agent learns the source's version.
+    async fn warn_of_migrations(&mut self, session: &Session) -> Result<(), Failure> {
+        let can_go_back = self.from.contains("://") && !self.rehearse && !self.following.clean_up;
+        if !self.finishing.migrate || !can_go_back {
+            return Ok(());
+        }
+        self.create.choose_channel(session).await?;
+        let versions = Versions(self.channel(session).await);
+        let found = self.create.schema_version.as_deref().and_then(|text| versions.find(text).ok());
+        if found.is_none_or(|found| (found.number as usize) < versions.0.versions.len()) {
+            session.complain(
+                "warning: if a pending migration changes rows, or renames or drops a table that has rows, \
+                 --go-back can no longer check whether the application has written. To keep that check, leave \
+                 out --migrate, and run `reeve tenant migrate` later",
+            );
+        }
+        Ok(())
     }
 
     /// Imports a dump. Returns the operation if it is done, and `None` for a dry run or with `--no-wait`.

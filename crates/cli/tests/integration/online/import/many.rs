@@ -59,7 +59,7 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
     app.expect(&format!("{import} --rehearse"), 0, &[])?;
     app.expect("tenant copies", 0, &["shop-0-test", "shop-1-test"])?;
 
-    app.expect(&format!("{import} --follow --migrate"), 0, &[])?;
+    app.expect(&format!("{import} --follow --migrate"), 0, &["--go-back can no longer check"])?;
     app.expect_sql("shop-0", "SELECT count(*), count(paid) FROM invoice", "1|0").await?;
     let rehearsal = format!("tenant import shop-0-test --from {}/shop_0 --go-back", server_url(&old));
     app.expect(&rehearsal, 4, &["a copy or a rehearsal"])?;
@@ -71,10 +71,25 @@ async fn a_rehearsal_is_a_copy_and_only_an_unwritten_tenant_goes_back() -> Resul
         go_back(&app, &old, 1, code, text)?;
         expect_live(&app, &old, 1, "active", "f")?;
     }
+    go_back(&app, &old, 1, 4, "a migration since the import may be the cause")?;
+    // In both cases, the tenant has no value that its source lacks.
+    for (change, text) in [
+        ("ALTER TABLE cache RENAME TO jobs", "public.cache (only in the source)"),
+        (
+            "ALTER TABLE jobs RENAME TO cache; INSERT INTO cache VALUES ('k'); ALTER TABLE invoice DROP amount",
+            "public.invoice.amount (only in the source)",
+        ),
+    ] {
+        app.sql("shop-1", change).await?;
+        go_back(&app, &old, 1, 4, text)?;
+    }
     go_back(&app, &old, 0, 0, "were the same")?;
     expect_live(&app, &old, 0, "suspended", "t")?;
     old.sql("shop_0", "INSERT INTO invoice (name) VALUES ('back')")?;
     go_back(&app, &old, 0, 0, "is live")?;
+    // The reopened source names no import, and this address is not the tenant's label. Only the id matches.
+    let alias = server_url(&old).replace("127.0.0.1", "localhost");
+    app.expect(&format!("tenant import shop-0 --from {alias}/shop_0 --go-back"), 0, &["is live"])?;
     drop(app);
     fleet.shutdown().await
 }

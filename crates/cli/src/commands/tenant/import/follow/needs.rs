@@ -23,7 +23,7 @@ pub(super) fn show<'a>(
         }
     }
     let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
-    let Some(Plan { closer, name, published, keyless, notes }) = needs.plan else {
+    let Some(Plan { closer, name, published, keyless, other_slots, notes }) = needs.plan else {
         let why = format!("it does not meet {unmet} of the requirements above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
             .fix("meet those requirements, or import without --follow"));
@@ -46,6 +46,14 @@ pub(super) fn show<'a>(
     session.say(" - undo all of that at the end, except that the database stays closed after a switch");
     for note in notes {
         session.say(&format!("note: {}", note.replace(char::is_control, "?")));
+    }
+    if !other_slots.is_empty() {
+        session.complain(&format!(
+            "warning: the switch does not wait for the consumers of these replication slots: {}. Let them \
+             catch up, and keep them connected, because the closed database refuses new connections. Drop a \
+             slot only once its consumer has read everything, or its unsent changes are lost",
+            other_slots.join(", ")
+        ));
     }
     Ok(closer)
 }

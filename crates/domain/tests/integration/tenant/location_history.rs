@@ -158,7 +158,7 @@ fn a_failed_import_is_erased_from_its_group() {
 #[test]
 fn the_upgrade_finds_a_move_that_release_0_3_forgot_and_corrects_the_receipt() {
     let mut world = two_regions();
-    world.state.cluster.version = RELEASE_0_3;
+    (world.state.cluster.version, world.state.location_history) = (RELEASE_0_3, Default::default());
     archive_from(&mut world, 0);
     cancel_move_at(&mut world, Goal::LoadDatabase);
     delete(&mut world, 1, false);

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Compares an external group with an own one, and counts the connections of an idle agent with many tenants.
+"""Compares an external group with an own one, counts the connections of an idle agent, and times an adoption.
 
 scripts/bench_external.py BIN_DIR [TENANTS [IDLE_TENANTS]]    `make bench-external` builds the programs
 """
 
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -15,11 +16,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench_cdc import push, run, timed, wait
+from bench_cdc import push, run, sql, timed, wait
 
 AT_ONCE = 4
 ROWS = 500_000
 IDLE_SAMPLES = 120
+ADOPTED_TABLES = 50
+WRITERS = 20
 
 
 @contextmanager
@@ -72,14 +75,50 @@ def measure(folder: Path, tenants: int) -> dict[str, float]:
     return seconds
 
 
+def provider(folder: Path) -> str:
+    """A connection string for the external server's superuser."""
+    pid_file = next((folder / "fleet").rglob("postmaster.pid")).read_text().splitlines()
+    return f"host={pid_file[4]} port={pid_file[3]} user=provider dbname=postgres"
+
+
+def measure_adoption(folder: Path, databases: int) -> None:
+    """Adopts databases that dbmate migrated, while their owner writes to some of them."""
+    server = provider(folder)
+    table = "CREATE TABLE visit_{} (id bigserial PRIMARY KEY, note text UNIQUE, seen timestamptz DEFAULT now());"
+    tables = "".join(map(table.format, range(ADOPTED_TABLES)))
+    history = "CREATE TABLE schema_migrations (version varchar PRIMARY KEY); INSERT INTO schema_migrations VALUES (1)"
+    push(folder / "app", "1_init", f"-- migrate:up\n{tables}\n-- migrate:down\n")
+    sql(server, "CREATE ROLE app LOGIN PASSWORD 'app'; GRANT app TO admin")
+    sql(server, "CREATE DATABASE shop_0 OWNER app")
+    sql(f"{server} dbname=shop_0", f"SET ROLE app; {tables} {history}")
+    for number in range(1, databases):
+        sql(server, f"CREATE DATABASE shop_{number} OWNER app TEMPLATE shop_0")
+    script = folder / "write.sql"
+    script.write_text(f"\\set n random(0, {ADOPTED_TABLES - 1})\nINSERT INTO visit_:n DEFAULT VALUES;\n")
+    pgbench = ["pgbench", "-n", "-R", "10", "-T", "86400", "-f", str(script), "--log", f"--log-prefix={folder}/latency"]
+    url = f"{server} host=127.0.0.1 user=app password=app"
+    numbers = range(0, databases, max(1, databases // WRITERS))
+    writers = [subprocess.Popen([*pgbench, f"{url} dbname=shop_{n}"], stdout=subprocess.DEVNULL) for n in numbers]
+    try:
+        seconds = timed("reeve", "tenant", "adopt", "--databases", "shop_*", "--yes")
+        if any(writer.poll() is not None for writer in writers):
+            sys.exit("a writer failed")
+    finally:
+        for writer in writers:
+            # pgbench ends its run at this signal, and writes the rest of its log.
+            writer.send_signal(signal.SIGALRM)
+            writer.wait()
+    lines = [line for log in folder.glob("latency.*") for line in log.read_text().splitlines()]
+    slowest = max(int(line.split()[2]) for line in lines) / 1000
+    print(f"adopting {databases} databases: {seconds:.0f} s; the slowest of {len(lines)} writes took {slowest:.0f} ms")
+
+
 def count_idle_connections(folder: Path) -> list[int]:
     """Samples the server's client sessions twice a second. No service is connected, so all are the agent's."""
-    pid_file = next((folder / "fleet").rglob("postmaster.pid")).read_text().splitlines()
-    port, socket_dir = pid_file[3], pid_file[4]
     query = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'"
-    samples = []
+    server, samples = provider(folder), []
     for _ in range(IDLE_SAMPLES):
-        samples.append(int(run("psql", "-XAt", "-h", socket_dir, "-p", port, "postgres", "provider", "-c", query)))
+        samples.append(int(sql(server, query)))
         time.sleep(0.5)
     return samples
 
@@ -98,6 +137,8 @@ def main() -> None:
         onboard(range(tenants, idle_tenants), "small")
         samples = count_idle_connections(folder)
         print(f"connections with {idle_tenants} idle tenants: median {statistics.median(samples)}, most {max(samples)}")
+    with fleet("--external") as folder:
+        measure_adoption(folder, tenants)
 
 
 if __name__ == "__main__":

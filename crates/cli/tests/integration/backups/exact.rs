@@ -139,7 +139,10 @@ async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
     app.expect("tenant create hue --region vn --allow-region eu --channel exact", 0, &[])?;
     expect_results(app, "hue", &CASES).await.context("before")?;
     let steps = app.admin.json("tenant move hue --to eu", 0)?["steps"].to_string();
-    ensure!(steps.contains("row hashes match the backup") && !steps.contains("not checked"), "{steps}");
+    ensure!(steps.contains("row hashes match the backup"), "{steps}");
+    // The copy is compared in full with the backup. Only rows that change afterwards get computed values.
+    let computed = "not checked: the generated columns of table public.invoice, which the target computes\"";
+    ensure!(steps.contains(computed) && steps.matches("not checked").count() == 1, "{steps}");
     expect_results(app, "hue", &CASES).await.context("moved")?;
     // After the move, new rows still get their generated column, and a refresh runs the view's original query.
     let write = "SET search_path = public; REFRESH MATERIALIZED VIEW wards; \

@@ -118,7 +118,7 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_slot_a_restore_and_a_move_each_cause_a_gap() -> Result<()> {
+async fn a_lost_slot_and_a_restore_cause_a_gap_but_a_move_does_not() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     fleet.add_backup_stores(0).await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
@@ -154,7 +154,9 @@ async fn a_lost_slot_a_restore_and_a_move_each_cause_a_gap() -> Result<()> {
     app.expect("backup create hue", 0, &[])?;
     expect_gap(&it, "restore hue --backup latest --confirm hue", "restore").await?;
     app.expect("isolation scan hue", 0, &[])?;
-    expect_gap(&it, "tenant move hue --to eu", "move").await?;
+    let before = it.gaps().len();
+    it.under_load(async { app.expect("tenant move hue --to eu", 0, &[]).map(drop) }).await?;
+    ensure!(it.gaps().len() == before, "the move caused a gap: {:?}", it.gaps());
     ensure!(postgres.ask("postgres", SLOTS).await? == "0");
     drop(it);
     fleet.shutdown().await

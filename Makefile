@@ -90,7 +90,7 @@ bench-databases: setup ## time onboarding, connecting, the isolation check and p
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
-bench-external: setup ## compare an external group with an own one, and count an idle agent's connections; ARGS is the two numbers of tenants
+bench-external: setup ## compare an external group with an own one, count an idle agent's connections, and time an adoption; ARGS is the two numbers of tenants
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench_external.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 

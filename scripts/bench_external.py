@@ -100,7 +100,7 @@ def measure_adoption(folder: Path, databases: int) -> None:
     numbers = range(0, databases, max(1, databases // WRITERS))
     writers = [subprocess.Popen([*pgbench, f"{url} dbname=shop_{n}"], stdout=subprocess.DEVNULL) for n in numbers]
     try:
-        seconds = timed("reeve", "tenant", "adopt", "--databases", "shop_*", "--yes")
+        seconds = timed("reeve", "tenant", "adopt", "--databases", "shop_*", "--quiet")
         if any(writer.poll() is not None for writer in writers):
             sys.exit("a writer failed")
     finally:

@@ -14,6 +14,7 @@ import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 
 from bench_cdc import push, run, sql, wait
@@ -106,12 +107,11 @@ def measure_move(megabytes: int, source: Group, target: Group) -> None:
             reference = time.monotonic() - began
         if load.poll() is not None:
             sys.exit("pgbench has ended")
-        began = time.monotonic()
-        operation = json.loads(run("reeve", "-q", "tenant", "move", slug, "--to", target.name, "--no-wait", "-o", "json"))
-        wait("the switch", lambda: json.loads(run("reeve", "-q", "tenant", "get", slug, "-o", "json"))["group"] != source.name)
-        switched = time.monotonic() - began
-        status = json.loads(run("reeve", "-q", "op", "wait", operation["id"], "-o", "json"))["move_status"]
-        ended = time.monotonic() - began
+        began = time.time()
+        operation = json.loads(run("reeve", "-q", "tenant", "move", slug, "--to", target.name, "-o", "json"))
+        ended, status = time.time() - began, operation["move_status"]
+        switch = next(step for step in operation["steps"] if step["name"] == "switch_group")
+        switched = datetime.fromisoformat(switch["end_time"]).timestamp() - began
         served = json.loads(requests.communicate()[0])
     print(f"{megabytes} MB under pgbench at {PGBENCH_RATE} transactions a second")
     print(f"  writes were held for {status['paused_ms']} ms")

@@ -152,6 +152,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         }
     };
 
+    hosting.server().set_jobs(config.backups.jobs_or_default());
     let pitr = hosting.own().map(|host| Pitr::start(host.clone(), api.clone()));
     let own = replicator.as_ref().zip(pitr.clone());
     let resumed = own.map(|(replicator, pitr)| replicator.watch_position(api.clone(), pitr));

@@ -48,6 +48,8 @@ pub struct Config {
     pub health: Health,
     /// The checks that find damage in databases.
     pub integrity: Integrity,
+    /// Backups and restores, and the copies that moves and imports make.
+    pub backups: Backups,
     /// The listener for health probes and metrics.
     pub http: Http,
     /// The listener for imports and exports.
@@ -180,6 +182,24 @@ pub struct Integrity {
     pub rate_mb: u64,
 }
 
+/// Backups and restores, and the copies that moves and imports make.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Backups {
+    /// How many sessions dump, load or compare one database at once, at most 16. 0: half the machine's cores, but 2
+    /// to 4.
+    pub jobs: usize,
+}
+
+impl Backups {
+    pub fn jobs_or_default(&self) -> usize {
+        match self.jobs {
+            0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(2, 4),
+            jobs => jobs,
+        }
+    }
+}
+
 /// The listener for health probes and metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -303,6 +323,7 @@ impl Default for Config {
             isolation: Isolation::default(),
             health: Health::default(),
             integrity: Integrity::default(),
+            backups: Backups::default(),
             http: Http::default(),
             transfer: Transfer::default(),
             logs: Logs::default(),
@@ -392,6 +413,9 @@ impl Config {
         }
         if !(1..=90 * 86_400).contains(&self.integrity.every_s) {
             return wrong("integrity.every_s", "must be 1s to 90d");
+        }
+        if self.backups.jobs > 16 {
+            return wrong("backups.jobs", "must be at most 16");
         }
         if self.integrity.rate_mb == 0 {
             return wrong("integrity.rate_mb", "must be at least 1MB");

@@ -3,13 +3,14 @@
 
 use futures::{StreamExt, stream};
 use reeve_database::backup::archive::Archive;
-use reeve_database::backup::contents::{record, relations};
+use reeve_database::backup::compare;
+use reeve_database::backup::contents::record;
 use reeve_database::backup::differences::Differences;
-use reeve_database::backup::dump::{self, Snapshot};
+use reeve_database::backup::dump::Snapshot;
 use reeve_database::backup::restore::Restore;
 use reeve_database::backup::side::SideDatabase;
-use reeve_database::backup::{compare, dump_session};
 use reeve_database::progress::Progress;
+use reeve_database::roles;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_host::catalog_edits;
 use reeve_proto::v1::LoadDatabase;
@@ -83,17 +84,13 @@ async fn a_restore_without_catalog_edits_recomputes_values_and_reports_the_diffe
 /// Takes a backup as the step `take_backup` does, but keeps it in memory instead of writing it to a backup store.
 async fn back_up(case: &TestTenant) -> (Vec<u8>, Contents) {
     let (server, database) = (case.host.server(), case.tenant.id.as_str());
-    let mut session = dump_session(server, database).await.unwrap();
-    let relations = relations::list(&mut session).await.unwrap();
+    roles::admit_dump(server, database).await.unwrap();
     let mut snapshot = Snapshot::open(server, database).await.unwrap();
-    let (pg_dump, stdout) = dump::start(server, database, &["--compress=0", dump::QUOTE_ALL]).unwrap();
     // The whole backup fits into the pipe.
     let (mut out, mut stored) = tokio::io::duplex(1 << 20);
-    let recorded = record::pass_on(stdout, &mut out, &relations).await.unwrap();
-    pg_dump.wait().await.map_err(dump::dump_failed).unwrap();
-    let contents = recorded.finish(&mut snapshot, &mut out, &relations).await.unwrap();
+    let dumped = record::dump(server, database, &mut snapshot, &mut out, &Progress::default()).await;
     drop(out);
     let mut bytes = Vec::new();
     tokio::io::copy(&mut stored, &mut bytes).await.unwrap();
-    (bytes, contents)
+    (bytes, dumped.unwrap().0)
 }

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use reeve_schema::lexer::Lexer;
-use reeve_schema::pg_dump::{self, Blocks, Compression, Header, POST_DATA, ROWS_BLOCK, int_bytes};
+use reeve_schema::pg_dump::{self, Blocks, Compression, DATA, Header, POST_DATA, ROWS_BLOCK, int_bytes};
 
 use crate::agent_schema;
 use crate::error::Error;
@@ -121,6 +121,11 @@ impl<'a> Archive<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Lets the stream end without this entry's block.
+    pub(super) fn expect_no_block(&mut self, id: i64) {
+        self.expected.remove(&id);
     }
 
     /// How much of the stream has been read.
@@ -287,21 +292,48 @@ pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     header
 }
 
-/// Removes the entries that `is_left_out` selects from an archive's table of contents. The selected entries must have
-/// no data block. `start` holds the first bytes of the archive, and `entries` is the complete table of contents.
-/// Returns the bytes that replace `start`.
+/// The entry for a table's rows that `pg_dump` has left out.
+pub(super) struct AddedRows<'a> {
+    pub id: i64,
+    /// The entry that creates the table.
+    pub table: &'a Entry,
+    pub copy: String,
+}
+
+impl AddedRows<'_> {
+    /// The entry as `WriteToc` in PostgreSQL's `pg_backup_archiver.c` writes it, in format version 1.`minor`.
+    fn bytes(&self, minor: u8) -> Vec<u8> {
+        let (text, int) = (|text: &str| piece(text.as_bytes()), |value| int_bytes(value).to_vec());
+        let (table, null) = (self.table, int(-1));
+        let mut parts =
+            vec![int(self.id), int(1), text("0"), text(&table.oid.to_string()), text(&table.name)];
+        parts.extend([text("TABLE DATA"), int(DATA), null.clone(), null.clone(), text(&self.copy)]);
+        parts.extend([text(&table.schema), null.clone()]);
+        parts.extend((minor >= 14).then(|| null.clone()));
+        parts.extend((minor >= 16).then(|| int(0)));
+        parts.extend([text(&table.owner), text("false"), text(&table.id.to_string()), null]);
+        // The block's offset is not known.
+        parts.extend([vec![1], vec![0; 8]]);
+        parts.concat()
+    }
+}
+
+/// Removes the agent's triggers from an archive's table of contents, and puts `added` after the last entry with rows.
+/// `start` holds the first bytes of the archive, and `entries` is the complete table of contents. Returns the bytes
+/// that replace `start`.
 ///
-/// An archive that was written to a pipe holds no byte offsets, so removing entries leaves the rest of the archive
-/// valid.
-pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -> bool) -> Vec<u8> {
+/// An archive that was written to a pipe holds no byte offsets, so these edits leave the rest of the archive valid.
+pub(super) fn edited(start: &[u8], entries: &[Entry], added: &[AddedRows<'_>]) -> Vec<u8> {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
         return start.to_vec();
     };
-    let kept = || entries.iter().filter(|entry| !is_left_out(entry));
-    let mut out = [&start[..first.bytes.start - 5], &int_bytes(kept().count() as i64)[..]].concat();
-    for entry in kept() {
-        out.extend_from_slice(&start[entry.bytes.clone()]);
-    }
+    let kept: Vec<&Entry> = entries.iter().filter(|entry| !entry.is_agent_trigger()).collect();
+    let (before, after) = kept.split_at(kept.iter().take_while(|entry| !entry.is_after_rows).count());
+    let mut out =
+        [&start[..first.bytes.start - 5], &int_bytes((kept.len() + added.len()) as i64)[..]].concat();
+    out.extend(before.iter().flat_map(|entry| &start[entry.bytes.clone()]));
+    out.extend(added.iter().flat_map(|rows| rows.bytes(start[6])));
+    out.extend(after.iter().flat_map(|entry| &start[entry.bytes.clone()]));
     out.extend_from_slice(&start[last.bytes.end..]);
     out
 }

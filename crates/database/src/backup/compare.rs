@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use futures::TryStreamExt;
 use reeve_proto::v1::DatabaseLoaded;
 use reeve_storage::backup::{Contents, Digest, Manifest, RowSet, Table};
 
 use super::contents::definitions;
 use super::contents::hash::{LargeObject, Sum};
+use super::contents::large_tables::LargeTables;
+use super::contents::output::Output;
 use super::contents::relations::{self, Relation, label};
 use super::differences::{Differences, key};
 use super::dump::Snapshot;
@@ -140,7 +141,7 @@ async fn compare_hashes(
 ) -> Result<u64, Error> {
     differences.unchecked.extend(recorded.recomputed.iter().map(|relation| recomputed(relation)));
     let by_name: BTreeMap<String, &Relation> = relations.iter().map(|one| (key(&one.label()), one)).collect();
-    let (mut current, mut rows) = (None, 0);
+    let (mut large, mut rows) = (LargeTables::find(snapshot, relations).await?, 0);
     for set in &recorded.rows {
         let object = label(&set.name, set.is_view);
         let Some(relation) = by_name.get(&key(&object)) else {
@@ -154,23 +155,20 @@ async fn compare_hashes(
             continue;
         }
         if uses_query {
-            let current = match &mut current {
-                Some(session) => session,
-                none => none.insert(snapshot.another_session().await?),
-            };
-            if !relation.can_be_queried(&mut snapshot.session, current).await? {
+            let (session, current) = snapshot.sessions().await?;
+            if !relation.can_be_queried(session, current).await? {
                 differences.unchecked.push(format!("the rows of {object}"));
                 continue;
             }
         }
-        let mut found = hash_rows(snapshot, relation, set, progress).await?;
+        let mut found = hash_rows(snapshot, &mut large, relation, set, false, progress).await?;
         if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
             // The hash did not match, but the cause may be quoting. Newer backups are dumped with
             // `--quote-all-identifiers`, which also quotes the values of types such as regclass. Hash the rows again
             // with that quoting.
             let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
             quote.execute(&mut snapshot.session).await?;
-            found = hash_rows(snapshot, relation, set, progress).await?;
+            found = hash_rows(snapshot, &mut large, relation, set, true, progress).await?;
             let reset = sqlx::raw_sql("SET LOCAL quote_all_identifiers = off");
             reset.execute(&mut snapshot.session).await?;
         }
@@ -215,22 +213,21 @@ fn compare_digests(
     }
 }
 
+/// `quotes_all` is the value of `quote_all_identifiers` in the snapshot's session.
 async fn hash_rows(
     snapshot: &mut Snapshot,
+    large: &mut LargeTables,
     relation: &Relation,
     set: &RowSet,
+    quotes_all: bool,
     progress: &Progress,
 ) -> Result<Digest, Error> {
-    let mut sum = Sum::default();
-    for copy in relation.copies(&set.columns, set.block.is_some()) {
-        let mut rows = snapshot.session.copy_out_raw(&copy).await?;
-        // PostgreSQL sends one message for each row.
-        while let Some(row) = rows.try_next().await? {
-            if sum.count.is_multiple_of(1_024) {
-                progress.keep_alive();
-            }
-            sum.add_row(&row);
-        }
+    let (output, mut sum) = (Output::none(progress), Sum::default());
+    for (leaf, copy) in relation.copies(&set.columns, set.block.is_some()).into_iter().enumerate() {
+        sum += match large.name(relation.leaf_oids[leaf]) {
+            Some(_) => large.read(snapshot, &relation.leaf(leaf), &set.columns, quotes_all, &output).await?,
+            None => output.copy(&mut snapshot.session, &copy).await?,
+        };
     }
     Ok(sum.digest())
 }

@@ -119,11 +119,16 @@ pub type Output = Chain<Cursor<Vec<u8>>, ChildStdout>;
 /// Removes the agent's freeze and quota triggers from an archive's table of contents. `pg_dump` has no option to omit
 /// them.
 pub async fn without_agent_triggers(mut dump: ChildStdout) -> Result<Output, Error> {
+    let (start, entries) = read_entries(&mut dump).await?;
+    Ok(Cursor::new(archive::edited(&start, &entries, &[])).chain(dump))
+}
+
+/// Reads an archive's table of contents. Also returns all bytes that were read, which may go beyond it.
+pub(super) async fn read_entries(dump: &mut ChildStdout) -> Result<(Vec<u8>, Vec<Entry>), Error> {
     let mut start = Vec::new();
-    let chunks = stream::try_unfold((&mut dump, &mut start), keep_chunk);
+    let chunks = stream::try_unfold((dump, &mut start), keep_chunk);
     let entries = Archive::open(chunks.boxed()).await?.entries;
-    let start = archive::without(&start, &entries, Entry::is_agent_trigger);
-    Ok(Cursor::new(start).chain(dump))
+    Ok((start, entries))
 }
 
 type Reading<'a> = (&'a mut ChildStdout, &'a mut Vec<u8>);
@@ -172,7 +177,11 @@ pub async fn deadlock(server: &Server, database: &str, pid: i32) -> Error {
 /// An open transaction of the dump role. Its locks keep other sessions from dropping or rewriting any table.
 pub struct Snapshot {
     pub session: PgConnection,
-    options: PgConnectOptions,
+    /// A session outside the snapshot, once one was needed.
+    current: Option<PgConnection>,
+    pub(super) options: PgConnectOptions,
+    /// How many sessions may read a large table.
+    pub(super) jobs: usize,
     tables: Vec<(String, Option<String>, Option<String>)>,
     /// For `pg_dump --snapshot`.
     pub id: String,
@@ -200,7 +209,7 @@ impl Snapshot {
             );
             Error::retry("DUMP_FAILED", why)
         })?;
-        Snapshot::describe(session, options).await
+        Snapshot::describe(server, session, options).await
     }
 
     /// Takes over an open transaction of the dump role. The transaction must already hold its snapshot and its locks.
@@ -211,16 +220,22 @@ impl Snapshot {
     ) -> Result<Snapshot, Error> {
         check_row_security(server, &mut session).await?;
         check_readable(server, &mut session).await?;
-        Snapshot::describe(session, server.bulk_options(DUMP_ROLE, database)).await
+        Snapshot::describe(server, session, server.bulk_options(DUMP_ROLE, database)).await
     }
 
-    async fn describe(mut session: PgConnection, options: PgConnectOptions) -> Result<Snapshot, Error> {
+    async fn describe(
+        server: &Server,
+        mut session: PgConnection,
+        options: PgConnectOptions,
+    ) -> Result<Snapshot, Error> {
         let (id, postgres_version, bytes, has_unlogged_tables): (_, _, i64, _) =
             sqlx::query_as(FACTS).fetch_one(&mut session).await?;
         Ok(Snapshot {
             tables: sqlx::query_as(TABLES).fetch_all(&mut session).await?,
             session,
+            current: None,
             options,
+            jobs: server.jobs(),
             id,
             postgres_version,
             database_bytes: bytes.unsigned_abs(),
@@ -228,9 +243,13 @@ impl Snapshot {
         })
     }
 
-    /// A session of the dump role in the same database, outside the snapshot.
-    pub(super) async fn another_session(&mut self) -> Result<PgConnection, Error> {
-        Ok(connect(&self.options).await?)
+    /// The snapshot's session, and a session of the dump role in the same database that is outside the snapshot.
+    pub(super) async fn sessions(&mut self) -> Result<(&mut PgConnection, &mut PgConnection), Error> {
+        let current = match &mut self.current {
+            Some(session) => session,
+            none => none.insert(connect(&self.options).await?),
+        };
+        Ok((&mut self.session, current))
     }
 
     /// Counts each table's rows. With `hash_rows` it reads all columns, and hashes them as release 0.1 does.

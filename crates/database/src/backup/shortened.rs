@@ -45,8 +45,8 @@ pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> 
     if suspects.is_empty() {
         return Ok(Vec::new());
     }
-    let mut current = snapshot.another_session().await?;
-    confirm(&mut snapshot.session, &mut current, suspects).await
+    let (session, current) = snapshot.sessions().await?;
+    confirm(session, current, suspects).await
 }
 
 /// Returns the names of the suspects that really are truncated. Both sessions must be logged in as the dump role, and

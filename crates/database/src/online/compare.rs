@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use futures::TryStreamExt;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_proto::v1::{MoveComparison, MovePhase};
@@ -21,6 +20,7 @@ use super::switch::Switch;
 use super::{login, tables};
 use crate::backup::contents::definitions;
 use crate::backup::contents::hash::Sum;
+use crate::backup::contents::output::Output;
 use crate::backup::contents::relations::{self, Relation};
 use crate::backup::differences::{self, Differences, key};
 use crate::cdc::value;
@@ -151,24 +151,6 @@ pub(super) async fn reader(source: &Source) -> Result<PgConnection, Error> {
 
 pub(super) async fn execute(session: &mut PgConnection, sql: impl Into<String>) -> Result<(), Error> {
     login::run(session, sql.into()).await
-}
-
-/// Adds the rows that a `COPY` sends to `sum`.
-pub(super) async fn hash(
-    session: &mut PgConnection,
-    copy: &str,
-    mut sum: Sum,
-    progress: &Progress,
-) -> Result<Sum, Error> {
-    let mut rows = session.copy_out_raw(copy).await?;
-    // PostgreSQL sends one message for each row.
-    while let Some(row) = rows.try_next().await? {
-        if sum.count.is_multiple_of(256) {
-            progress.keep_alive();
-        }
-        sum.add_row(&row);
-    }
-    Ok(sum)
 }
 
 /// Compares the object definitions on both sides. Returns the number of definitions on the source.
@@ -336,7 +318,7 @@ async fn hash_in_snapshot(
             }
         };
         if !is_unreadable {
-            sum = hash(session, &copy, sum, progress).await?;
+            sum += Output::none(progress).copy(session, &copy).await?;
         }
         execute(session, "ROLLBACK TO leaf; RELEASE leaf").await?;
         if is_unreadable {

@@ -15,6 +15,7 @@ pub mod stream;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -80,6 +81,7 @@ pub struct Server {
     names: Names,
     adopted: AdoptedNames,
     plain_passwords: bool,
+    jobs: Arc<AtomicUsize>,
 }
 
 /// A linked list of connectors, oldest first. A password change or an upgrade appends a new connector. The list only
@@ -104,6 +106,7 @@ impl Server {
             names: Names::default(),
             adopted: AdoptedNames::default(),
             plain_passwords: false,
+            jobs: Arc::new(AtomicUsize::new(2)),
         }
     }
 
@@ -127,6 +130,15 @@ impl Server {
     /// Chooses whether role statements carry passwords as plain text, for a server that refuses SCRAM verifiers.
     pub fn with_plain_passwords(self, plain_passwords: bool) -> Server {
         Server { plain_passwords, ..self }
+    }
+
+    /// Sets how many sessions dump, load or compare one database at once, in all clones of this handle.
+    pub fn set_jobs(&self, jobs: usize) {
+        self.jobs.store(jobs.max(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn jobs(&self) -> usize {
+        self.jobs.load(Ordering::Relaxed)
     }
 
     pub fn has_plain_passwords(&self) -> bool {
@@ -190,6 +202,7 @@ impl Server {
             adopted: self.adopted.clone(),
             sharing: self.sharing.clone(),
             plain_passwords: self.plain_passwords,
+            jobs: self.jobs.clone(),
             ..Server::with_facts(connector, facts)
         }
     }

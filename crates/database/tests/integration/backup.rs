@@ -1,26 +1,30 @@
 //! Dumping a database, loading it into a side database with or without masking, and comparing the two.
 
+use std::process::Stdio;
+
 use futures::{StreamExt, stream};
 use reeve_database::backup::archive::Archive;
-use reeve_database::backup::contents::{definitions, record, relations};
+use reeve_database::backup::contents::record;
 use reeve_database::backup::differences::Differences;
-use reeve_database::backup::dump::{self, Snapshot};
+use reeve_database::backup::dump::Snapshot;
 use reeve_database::backup::restore::Restore;
 use reeve_database::backup::side::SideDatabase;
-use reeve_database::backup::{compare, dump_session, template, verify};
+use reeve_database::backup::{compare, dump_session, program, template, verify};
 use reeve_database::mask::Masker;
 use reeve_database::progress::Progress;
 use reeve_database::provision::database_settings;
 use reeve_database::{Capability, Error, Server, provision, roles};
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::{LoadDatabase, MaskColumn, MaskRules, MaskTable};
-use reeve_storage::backup::{Contents, Manifest, Parts};
+use reeve_storage::backup::{Manifest, Parts};
+use tokio::io::AsyncWriteExt;
 
 use crate::fixture::{Account, EXTENSIONS, Postgres, Tenant, assert_missing, run};
 
 as_both_accounts!(
     a_dump_loads_with_the_same_rows_and_definitions,
     a_masked_load_has_no_original_value,
+    large_tables_are_dumped_in_ranges_as_of_one_snapshot,
     row_security_never_hides_rows_from_a_dump,
 );
 
@@ -66,6 +70,68 @@ async fn a_harmless_difference_does_not_fail_a_restore() {
     postgres.migrate(&tenant, "V002__changed", &CHANGED_BY_A_DUMP.concat()).await.unwrap();
     let (_, differences) = copy(&postgres, &tenant, None).await;
     assert!(differences.all().is_empty(), "{:?}", differences.all());
+}
+
+/// Each of these tables and partitions is large enough for two ranges. `indexed` must be left to `pg_dump`, because
+/// planning a query on it would run the tenant's function.
+const LARGE_TABLES: &str = r#"
+    CREATE TABLE "Bệnh ""án"".*" (id int PRIMARY KEY, gone int, note text, kind regclass DEFAULT 'patient',
+        twice int GENERATED ALWAYS AS (id * 2) STORED);
+    ALTER TABLE "Bệnh ""án"".*" DROP gone;
+    INSERT INTO "Bệnh ""án"".*" SELECT n, repeat(E'a\tb\n\\.', 200) FROM generate_series(1, 14000) n;
+    CREATE TABLE "Bệnh ""án"".x" AS SELECT 1 AS id;
+    CREATE TABLE visit (id int, note text, kind regclass DEFAULT 'patient') PARTITION BY RANGE (id);
+    CREATE TABLE visit_few PARTITION OF visit DEFAULT;
+    CREATE TABLE visit_many (kind regclass, note text, id int);
+    ALTER TABLE visit ATTACH PARTITION visit_many FOR VALUES FROM (10) TO (MAXVALUE);
+    INSERT INTO visit SELECT n, repeat('x', 1200) FROM generate_series(1, 14000) n;
+    CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+        $$ BEGIN ASSERT session_user !~ 'dump'; RETURN 1; END $$;
+    GRANT EXECUTE ON FUNCTION one TO PUBLIC;
+    CREATE TABLE indexed AS SELECT id, note FROM visit;
+    CREATE INDEX ON indexed ((id + public.one()));"#;
+const LARGE_COUNTS: &str = r#"SELECT concat_ws(' ', (SELECT sum(twice) FROM public."Bệnh ""án"".*"),
+    (SELECT count(*) FROM public."Bệnh ""án"".x"), (SELECT count(*) FROM public.visit), (SELECT count(*) FROM public.indexed))"#;
+
+async fn large_tables_are_dumped_in_ranges_as_of_one_snapshot(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
+    postgres.migrate(&tenant, "V002__large", LARGE_TABLES).await.unwrap();
+    server.set_jobs(3);
+    roles::admit_dump(server, tenant.database()).await.unwrap();
+    let snapshot = Snapshot::open(server, tenant.database()).await.unwrap();
+    run(&mut postgres.application(&tenant).await, "DELETE FROM visit WHERE id % 100 = 0").await.unwrap();
+    let backup = dump_snapshot(server, tenant.database(), snapshot).await;
+
+    let archive = Archive::open(stream::iter([Ok(backup.0.clone().into())]).boxed()).await.unwrap();
+    let with_rows = archive.entries.iter().filter(|entry| entry.kind == "TABLE DATA");
+    let names: Vec<&str> = with_rows.map(|entry| entry.name.as_str()).collect();
+    assert_eq!(names[names.len() - 3..], ["visit_few", "Bệnh \"án\".*", "visit_many"]);
+    let (counts, differences) = load(postgres, &tenant, &backup, None, LARGE_COUNTS).await.unwrap();
+    assert_eq!(counts, ["196014000 1 14000 14000"]);
+    assert!(differences.all().is_empty(), "{:?}", differences.all());
+
+    // `pg_restore` reads the archive from a pipe, and finds the same rows as in a dump that `pg_dump` made alone.
+    let mut scripts = Vec::new();
+    for jobs in [3, 1] {
+        server.set_jobs(jobs);
+        let bytes = back_up(server, tenant.database()).await.0;
+        let mut command = program::command(server, "pg_restore");
+        command.args(["--data-only", "--file=-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut pg_restore = command.spawn().unwrap();
+        let mut stdin = pg_restore.stdin.take().unwrap();
+        let writing = async move { stdin.write_all(&bytes).await };
+        let (written, output) = tokio::join!(writing, pg_restore.wait_with_output());
+        let output = written.and(output).unwrap();
+        assert!(output.status.success());
+        let script = String::from_utf8(output.stdout).unwrap();
+        // A partition's columns may be listed in another order.
+        let rows = script.lines().filter(|line| line.contains('\t'));
+        let mut fields: Vec<String> = rows.flat_map(|row| row.split('\t').map(str::to_owned)).collect();
+        fields.sort();
+        scripts.push(fields);
+    }
+    server.set_jobs(2);
+    assert!(scripts[0].len() > 100_000 && scripts[0] == scripts[1]);
 }
 
 async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
@@ -212,17 +278,14 @@ async fn load(
 
 async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {
     roles::admit_dump(server, database).await.unwrap();
-    let mut snapshot = Snapshot::open(server, database).await.unwrap();
-    let args = ["--compress=0", dump::QUOTE_ALL, "--snapshot", &snapshot.id];
-    let (pg_dump, stdout) = dump::start(server, database, &args).unwrap();
-    let relations = relations::list(&mut snapshot.session).await.unwrap();
+    dump_snapshot(server, database, Snapshot::open(server, database).await.unwrap()).await
+}
+
+async fn dump_snapshot(server: &Server, database: &str, mut snapshot: Snapshot) -> (Vec<u8>, Manifest) {
     // The entire backup fits into the pipe's buffer, so the pipe can be read after all writes are done.
-    let (mut out, mut stored) = tokio::io::duplex(1 << 20);
-    let recorded = record::pass_on(stdout, &mut out, &relations).await;
-    pg_dump.wait().await.unwrap();
-    let recorded = recorded.unwrap();
-    let definitions = definitions::read(&mut snapshot.session, false).await.unwrap();
-    let contents = recorded.finish(&mut snapshot, &mut out, &relations).await.unwrap();
+    let (mut out, mut stored) = tokio::io::duplex(1 << 28);
+    let dumped = record::dump(server, database, &mut snapshot, &mut out, &Progress::default()).await;
+    let (contents, tables) = dumped.unwrap();
     drop(out);
     let mut bytes = Vec::new();
     tokio::io::copy(&mut stored, &mut bytes).await.unwrap();
@@ -233,8 +296,8 @@ async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {
         schema_version: snapshot.schema().await.unwrap().0,
         postgres_version: snapshot.postgres_version.clone(),
         database_bytes: snapshot.database_bytes,
-        tables: recorded.tables(&relations),
-        contents: Some(Contents { definitions, ..contents }),
+        tables,
+        contents: Some(contents),
         parts: Parts::begin().unwrap(),
         warnings: Vec::new(),
         slot_lsn: None,

@@ -13,7 +13,8 @@ use crate::store::StoreError;
 
 pub(super) const PART_BYTES: usize = 8 << 20;
 const PARTS_IN_FLIGHT: usize = 2;
-const ZSTD_LEVEL: i32 = 3;
+/// On rows, the default level takes more time than PostgreSQL needs to read them, and saves little or nothing.
+const ZSTD_LEVEL: i32 = 1;
 
 /// The parts that were written by one attempt to take a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

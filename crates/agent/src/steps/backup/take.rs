@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_convert::time;
-use reeve_database::backup::contents::{definitions, record, relations};
-use reeve_database::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
+use reeve_database::backup::contents::{output, record};
+use reeve_database::backup::dump::{self, Snapshot};
 use reeve_database::backup::{bad_order, program, shortened, unlogged};
 use reeve_database::online::source::Source;
 use reeve_database::online::{publication, slot};
@@ -15,7 +15,7 @@ use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::{Host, Mode};
 use reeve_proto::v1::{self, TakeBackup};
-use reeve_storage::backup::{Contents, Manifest, Parts, Repository, clock};
+use reeve_storage::backup::{Manifest, Parts, Repository, clock};
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 use tracing::warn;
@@ -207,32 +207,19 @@ impl Attempt<'_> {
         }
         let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
         let pid = pid.fetch_one(&mut snapshot.session).await?;
-        let args = ["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
-        let (pg_dump, archive) = dump::start(&self.server, database, &args)?;
-        let relations = relations::list(&mut snapshot.session).await?;
-        let (mut out, stored) = tokio::io::duplex(4 * record::PIECE_BYTES);
+        let (mut out, stored) = tokio::io::duplex(4 * output::PIECE_BYTES);
         let storing = async {
             let written = self.repository.write(id, parts, stored, |bytes| progress.advance(bytes));
             written.await.map_err(Error::from)
         };
         let recording = async {
-            let dumping = async {
-                let recorded = record::pass_on(archive, &mut out, &relations).await;
-                // If pg_dump failed, report its error. An error from reading its output would only be a symptom.
-                pg_dump.wait().await.map_err(dump_failed).and(recorded)
-            };
-            let describing = async {
-                let definitions = definitions::read(&mut snapshot.session, false).await?;
-                match self.hash_rows {
-                    true => Ok((definitions, Some(snapshot.tables(true, progress).await?))),
-                    false => Ok((definitions, None)),
-                }
-            };
-            let (recorded, (definitions, hashed)) = tokio::try_join!(dumping, describing)?;
-            let contents = recorded.finish(&mut snapshot, &mut out, &relations).await?;
+            let (contents, mut tables) =
+                Box::pin(record::dump(&self.server, database, &mut snapshot, &mut out, progress)).await?;
             out.shutdown().await?;
-            let tables = hashed.unwrap_or_else(|| recorded.tables(&relations));
-            Ok((tables, Contents { definitions, ..contents }))
+            if self.hash_rows {
+                tables = snapshot.tables(true, progress).await?;
+            }
+            Ok((tables, contents))
         };
         let ((), (tables, contents)) = tokio::select! {
             written = async { tokio::try_join!(storing, recording) } => written?,

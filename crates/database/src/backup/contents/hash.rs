@@ -52,6 +52,21 @@ impl Sum {
     }
 }
 
+impl std::ops::AddAssign for Sum {
+    fn add_assign(&mut self, other: Sum) {
+        self.count += other.count;
+        self.hashes = self.hashes.wrapping_add(other.hashes);
+    }
+}
+
+impl std::iter::Sum for Sum {
+    fn sum<I: Iterator<Item = Sum>>(sums: I) -> Sum {
+        let mut total = Sum::default();
+        sums.for_each(|sum| total += sum);
+        total
+    }
+}
+
 pub(in crate::backup) struct LargeObject(SipHasher13);
 
 impl LargeObject {

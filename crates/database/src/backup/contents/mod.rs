@@ -3,6 +3,8 @@
 
 pub mod definitions;
 pub(crate) mod hash;
+pub(super) mod large_tables;
+pub mod output;
 pub mod record;
 pub mod relations;
 

@@ -1,55 +1,120 @@
-//! Hashes a dump's rows while the dump streams to the backup store. Then appends blocks with the computed data that
-//! `pg_dump` leaves out: the rows of materialized views and the values of generated columns.
+//! Dumps a database and hashes its rows. The archive has three kinds of blocks, in this order:
 //!
-//! The appended blocks have ids that are not in the table of contents. `pg_restore` stops reading before it reaches
-//! these blocks, so it can still restore the backup.
+//! 1. those of `pg_dump`
+//! 2. the rows of [large tables](super::large_tables), whose entries are added to the table of contents
+//! 3. the computed data that `pg_dump` leaves out: the rows of materialized views and the values of generated columns
+//!
+//! The last kind has ids that are not in the table of contents. `pg_restore` stops reading before it reaches these
+//! blocks, so it can still restore the backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Cursor;
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use reeve_storage::backup::{Contents, Digest, RowSet, Table};
-use sqlx::PgConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::process::ChildStdout;
 
-use super::VERSION;
 use super::hash::{LargeObject, Sum};
-use super::relations::Relation;
-use crate::backup::archive::{self, Archive, Block, END_OF_ROWS, Entry};
-use crate::backup::dump::{Output, Snapshot, without_agent_triggers};
+use super::large_tables::LargeTables;
+use super::output::{Output, PIECE_BYTES};
+use super::relations::{self, Relation, column_list};
+use super::{VERSION, definitions};
+use crate::backup::archive::{self, AddedRows, Archive, Block, Entry};
+use crate::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
 use crate::error::Error;
+use crate::progress::Progress;
+use crate::server::Server;
 
-pub const PIECE_BYTES: usize = 256 << 10;
 const FIRST_APPENDED_ID: u32 = 1 << 30;
 
+/// Writes the snapshot to `out`. Returns its contents, and the row count of each table or partition. An agent of
+/// release 0.1 verifies a restore with these counts.
+pub async fn dump(
+    server: &Server,
+    database: &str,
+    snapshot: &mut Snapshot,
+    out: &mut DuplexStream,
+    progress: &Progress,
+) -> Result<(Contents, Vec<Table>), Error> {
+    let relations = relations::list(&mut snapshot.session).await?;
+    let mut large = LargeTables::find(snapshot, &relations).await?;
+    let exclusions: Vec<String> = large.exclusions().collect();
+    let mut args = vec!["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
+    args.extend(exclusions.iter().map(String::as_str));
+    let (pg_dump, archive) = dump::start(server, database, &args)?;
+    let dumping = async {
+        let recorded = pass_on(archive, out, &relations, &large).await;
+        // If pg_dump failed, report its error. An error from reading its output would only be a symptom.
+        pg_dump.wait().await.map_err(dump_failed).and(recorded)
+    };
+    let (mut recorded, definitions) =
+        tokio::try_join!(dumping, definitions::read(&mut snapshot.session, false))?;
+    for (id, index, leaf) in std::mem::take(&mut recorded.large) {
+        let (leaf, output) = (relations[index].leaf(leaf), Output::block(out, id as u32, progress).await?);
+        let sum = large.read(snapshot, &leaf, &leaf.columns, true, &output).await?;
+        output.finish().await?;
+        recorded.sums[index] += sum;
+        recorded.rows_by_oid.insert(leaf.leaf_oids[0], sum.count);
+    }
+    let contents = recorded.finish(snapshot, out, &relations, progress).await?;
+    Ok((Contents { definitions, ..contents }, recorded.tables(&relations)))
+}
+
 /// The row hashes and counts that were computed from a dump, for each relation.
-pub struct Recorded {
+struct Recorded {
     sums: Vec<Sum>,
     /// For each relation, the ids of the dump's entries that load or refresh its rows.
     entries: Vec<Vec<i64>>,
     rows_by_oid: BTreeMap<i64, u64>,
     large_objects: Digest,
+    /// The entries whose blocks are still to be written: the id, the relation's index and the leaf's index.
+    large: Vec<(i64, usize, usize)>,
 }
 
 /// Copies `dump` to `out` and hashes its rows. The agent's freeze and quota triggers are left out.
-pub async fn pass_on(
-    dump: ChildStdout,
+async fn pass_on(
+    mut dump: ChildStdout,
     out: &mut DuplexStream,
     relations: &[Relation],
+    large_tables: &LargeTables,
 ) -> Result<Recorded, Error> {
-    let dump = without_agent_triggers(dump).await?;
+    let mut by_oid = BTreeMap::new();
+    for (index, relation) in relations.iter().enumerate() {
+        by_oid.extend(relation.leaf_oids.iter().enumerate().map(|(leaf, oid)| (*oid, (index, leaf))));
+    }
+    let (start, listed) = dump::read_entries(&mut dump).await?;
+    let of_kind = |kind: &'static str| listed.iter().filter(move |entry| entry.kind == kind);
+    let has_rows: BTreeSet<i64> = of_kind("TABLE DATA").map(|entry| entry.oid).collect();
+    let mut id = listed.iter().map(|entry| entry.id).max().unwrap_or_default();
+    let (mut added, mut large) = (Vec::new(), Vec::new());
+    for table in of_kind("TABLE").filter(|table| !has_rows.contains(&table.oid)) {
+        let Some(&(index, leaf)) = by_oid.get(&table.oid) else {
+            continue;
+        };
+        let Some(name) = large_tables.name(table.oid) else {
+            return Err(Error::retry(
+                "DUMP_FAILED",
+                format!("pg_dump left out the rows of {}", relations[index].label()),
+            ));
+        };
+        id += 1;
+        let copy = format!("COPY {name} {} FROM stdin;\n", column_list(&relations[index].columns));
+        added.push(AddedRows { id, table, copy });
+        large.push((id, index, leaf));
+    }
+    let dump = Cursor::new(archive::edited(&start, &listed, &added)).chain(dump);
+    drop((start, listed));
+
     let chunks = stream::try_unfold((dump, out), next_chunk);
     let mut archive = Archive::open(chunks.fuse().boxed()).await?;
-    let mut index_by_oid = BTreeMap::new();
-    for (index, relation) in relations.iter().enumerate() {
-        index_by_oid.extend(relation.leaf_oids.iter().map(|oid| (*oid, index)));
-    }
+    large.iter().for_each(|(id, ..)| archive.expect_no_block(*id));
     let mut filling: BTreeMap<i64, (Entry, usize)> = BTreeMap::new();
     let mut entries = vec![Vec::new(); relations.len()];
     for entry in std::mem::take(&mut archive.entries) {
-        if let ("TABLE DATA" | "MATERIALIZED VIEW DATA", Some(&index)) =
-            (&*entry.kind, index_by_oid.get(&entry.oid))
+        if let ("TABLE DATA" | "MATERIALIZED VIEW DATA", Some(&(index, _))) =
+            (&*entry.kind, by_oid.get(&entry.oid))
         {
             entries[index].push(entry.id);
             filling.insert(entry.id, (entry, index));
@@ -73,10 +138,10 @@ pub async fn pass_on(
         hash_rows(&mut archive, sum, fields.as_deref()).await?;
         rows_by_oid.insert(entry.oid, sum.count - before);
     }
-    Ok(Recorded { sums, entries, rows_by_oid, large_objects: large_objects.digest() })
+    Ok(Recorded { sums, entries, rows_by_oid, large_objects: large_objects.digest(), large })
 }
 
-type Pipes<'a> = (Output, &'a mut DuplexStream);
+type Pipes<'a> = (dump::Output, &'a mut DuplexStream);
 
 async fn next_chunk((mut dump, out): Pipes<'_>) -> Result<Option<(Bytes, Pipes<'_>)>, Error> {
     let mut chunk = BytesMut::with_capacity(PIECE_BYTES);
@@ -124,8 +189,7 @@ async fn hash_large_objects(archive: &mut Archive<'_>, sum: &mut Sum) -> Result<
 }
 
 impl Recorded {
-    /// Returns the row count of each table or partition. An agent of release 0.1 verifies a restore with these counts.
-    pub fn tables(&self, relations: &[Relation]) -> Vec<Table> {
+    fn tables(&self, relations: &[Relation]) -> Vec<Table> {
         let tables = relations.iter().filter(|relation| !relation.is_view);
         let leaves = tables.flat_map(|table| table.leaf_oids.iter().zip(&table.leaf_names));
         let mut tables: Vec<Table> = leaves
@@ -141,15 +205,15 @@ impl Recorded {
 
     /// Appends the rows of materialized views, and of tables with generated columns, to `out`. The `definitions` field
     /// of the returned `Contents` is empty.
-    pub async fn finish(
+    async fn finish(
         &self,
         snapshot: &mut Snapshot,
         out: &mut DuplexStream,
         relations: &[Relation],
+        progress: &Progress,
     ) -> Result<Contents, Error> {
         let mut contents =
             Contents { version: VERSION, large_objects: self.large_objects.clone(), ..Contents::default() };
-        let mut current = None;
         for (index, relation) in relations.iter().enumerate() {
             let mut set = RowSet {
                 name: relation.name.clone(),
@@ -160,13 +224,10 @@ impl Recorded {
                 replaces: Vec::new(),
             };
             if relation.is_computed {
-                let current = match &mut current {
-                    Some(session) => session,
-                    none => none.insert(snapshot.another_session().await?),
-                };
-                if relation.can_be_queried(&mut snapshot.session, current).await? {
+                let (session, current) = snapshot.sessions().await?;
+                if relation.can_be_queried(session, current).await? {
                     let id = FIRST_APPENDED_ID + index as u32;
-                    set.digest = append(snapshot, current, out, relation, id).await?;
+                    set.digest = append(snapshot, relation, Output::block(out, id, progress).await?).await?;
                     set.columns.clone_from(&relation.stored_columns);
                     (set.block, set.replaces) = (Some(id.into()), self.entries[index].clone());
                 } else {
@@ -182,34 +243,12 @@ impl Recorded {
     }
 }
 
-async fn append(
-    snapshot: &mut Snapshot,
-    current: &mut PgConnection,
-    out: &mut DuplexStream,
-    relation: &Relation,
-    id: u32,
-) -> Result<Digest, Error> {
-    out.write_all(&archive::block_start(id)).await?;
-    let (mut sum, mut data) = (Sum::default(), Vec::new());
-    let copies = relation.copies(&relation.stored_columns, true);
-    for (leaf, copy) in copies.into_iter().enumerate() {
-        if !relation.is_safe_to_plan(current, leaf..leaf + 1).await? {
-            return Err(Error::retry(
-                "DUMP_FAILED",
-                format!("{} was altered during the backup", relation.label()),
-            ));
-        }
-        let mut rows = snapshot.session.copy_out_raw(&copy).await?;
-        while let Some(row) = rows.try_next().await? {
-            sum.add_row(&row);
-            data.extend_from_slice(&row);
-            if data.len() >= PIECE_BYTES {
-                out.write_all(&archive::piece(&data)).await?;
-                data.clear();
-            }
-        }
+async fn append(snapshot: &mut Snapshot, relation: &Relation, output: Output<'_>) -> Result<Digest, Error> {
+    let ((session, current), mut sum) = (snapshot.sessions().await?, Sum::default());
+    for (leaf, copy) in relation.copies(&relation.stored_columns, true).into_iter().enumerate() {
+        relation.leaf(leaf).check_unaltered(current).await?;
+        sum += output.copy(session, &copy).await?;
     }
-    data.extend_from_slice(END_OF_ROWS);
-    out.write_all(&[archive::piece(&data), archive::piece(&[])].concat()).await?;
+    output.finish().await?;
     Ok(sum.digest())
 }

@@ -4,8 +4,6 @@
 //! can read both. However, the planner simplifies the expressions of indexes and statistics, and may call a tenant's
 //! function while doing so. A query is therefore used only if [`Relation::can_be_queried`] returns true.
 
-use std::ops::Range;
-
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::error::{Error, sqlstate_of};
@@ -33,7 +31,7 @@ const IS_SAFE_TO_PLAN: &str = "
 /// A tenant could replace a table with a view of the same name. `restrict_nonsystem_relation_kind` stops PostgreSQL
 /// from running such a view's query. Minor versions from before August 2024 lack this setting, so the statement sets
 /// it only if `pg_settings` lists it.
-const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
+pub(super) const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
     WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
     SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";
 /// The SQLSTATEs for a relation that cannot be queried: the planner needed a function that the dump role may not call,
@@ -81,6 +79,18 @@ impl Relation {
         label(&self.name, self.is_view)
     }
 
+    /// The relation with only one of its leaves.
+    pub(in crate::backup) fn leaf(&self, leaf: usize) -> Relation {
+        Relation {
+            name: self.name.clone(),
+            leaf_oids: vec![self.leaf_oids[leaf]],
+            leaf_names: vec![self.leaf_names[leaf].clone()],
+            columns: self.columns.clone(),
+            stored_columns: self.stored_columns.clone(),
+            ..*self
+        }
+    }
+
     /// Whether the relation can be queried without running a tenant's function. `current` is a second session of the
     /// dump role, outside the snapshot. The indexes are checked in `current`, because the planner uses the indexes
     /// that exist now, even if the snapshot does not show them.
@@ -90,7 +100,7 @@ impl Relation {
         current: &mut PgConnection,
     ) -> Result<bool, Error> {
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
-        if !self.is_safe_to_plan(current, 0..self.leaf_oids.len()).await? {
+        if !self.is_safe_to_plan(current).await? {
             return Ok(false);
         }
         self.try_query(session).await
@@ -100,7 +110,7 @@ impl Relation {
     /// indexes, so it needs no second session.
     pub(crate) async fn can_be_queried_now(&self, session: &mut PgConnection) -> Result<bool, Error> {
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
-        Ok(self.is_safe_to_plan(session, 0..self.leaf_oids.len()).await? && self.try_query(session).await?)
+        Ok(self.is_safe_to_plan(session).await? && self.try_query(session).await?)
     }
 
     async fn try_query(&self, session: &mut PgConnection) -> Result<bool, Error> {
@@ -116,17 +126,20 @@ impl Relation {
         }
     }
 
-    /// Whether a query on the given leaves is safe to plan. A migration can change the answer at any time, so call
-    /// this method just before each query.
-    pub(in crate::backup) async fn is_safe_to_plan(
-        &self,
-        current: &mut PgConnection,
-        leaves: Range<usize>,
-    ) -> Result<bool, Error> {
-        let query = sqlx::query_scalar(IS_SAFE_TO_PLAN)
-            .bind(&self.leaf_oids[leaves.clone()])
-            .bind(&self.leaf_names[leaves]);
+    async fn is_safe_to_plan(&self, current: &mut PgConnection) -> Result<bool, Error> {
+        let query = sqlx::query_scalar(IS_SAFE_TO_PLAN).bind(&self.leaf_oids).bind(&self.leaf_names);
         Ok(query.fetch_one(current).await?)
+    }
+
+    /// Fails if a query is no longer safe to plan. A migration can change that at any time, so call this method just
+    /// before each query.
+    pub(super) async fn check_unaltered(&self, current: &mut PgConnection) -> Result<(), Error> {
+        match self.is_safe_to_plan(current).await? {
+            true => Ok(()),
+            false => {
+                Err(Error::retry("DUMP_FAILED", format!("{} was altered during the backup", self.label())))
+            }
+        }
     }
 
     /// The `COPY` statements that read these columns of all rows, one statement per leaf.
@@ -151,6 +164,6 @@ pub(crate) fn column_list(columns: &[String]) -> String {
     }
 }
 
-fn joined(columns: &[String]) -> String {
+pub(super) fn joined(columns: &[String]) -> String {
     columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")
 }

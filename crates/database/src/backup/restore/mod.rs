@@ -17,6 +17,7 @@ pub mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
 use reeve_domain::TenantId;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::LoadDatabase;
@@ -47,7 +48,7 @@ use crate::server::capabilities::Capability;
 
 const DUPLICATE_SCHEMA: &str = "42P06";
 /// The session settings for a restore, modelled on those of `pg_restore`. There is no lock timeout, because a restore
-/// runs in two sessions, which may have to wait for each other's locks.
+/// runs in several sessions, which may have to wait for each other's locks.
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
@@ -113,8 +114,7 @@ impl Restore<'_> {
         let mut entries = std::mem::take(&mut archive.entries);
         entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
         self.refuse_forced_row_security(&entries)?;
-        let (first, second) = tokio::try_join!(self.session(&entries), self.session(&entries))?;
-        let sessions = &mut [first, second];
+        let sessions = &mut self.sessions(&entries).await?[..];
         if self.is_backup() && privileges::options(&entries).is_some() {
             // Clear Reeve's default privileges, because the dump's grants assume PostgreSQL's own defaults.
             sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults())).execute(&mut sessions[0]).await?;
@@ -217,6 +217,13 @@ impl Restore<'_> {
         self.upload_channel.is_none()
     }
 
+    /// Opens a session for each job, or as many as the server allows.
+    async fn sessions(&self, entries: &[Entry]) -> Result<Vec<PgConnection>, Error> {
+        let opened = join_all((0..self.server.jobs()).map(|_| self.session(entries))).await;
+        let has_any = opened.iter().any(Result::is_ok);
+        opened.into_iter().filter(|session| session.is_ok() || !has_any).collect()
+    }
+
     async fn session(&self, entries: &[Entry]) -> Result<PgConnection, Error> {
         let strings = entries.iter().find(|entry| entry.kind == "STDSTRINGS");
         let settings = format!("{SETTINGS}; {}", strings.map_or("", |entry| &entry.create));
@@ -272,7 +279,7 @@ impl Restore<'_> {
         &self,
         script: &Script,
         archive: &mut Archive<'_>,
-        sessions: &mut [PgConnection; 2],
+        sessions: &mut [PgConnection],
         checks: &Checks,
         has_all_tables: bool,
         differences: &mut Differences,

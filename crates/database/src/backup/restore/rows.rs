@@ -1,9 +1,10 @@
-//! Loads a dump's rows in batches, in two sessions. A bad row does not prevent the other rows from loading.
+//! Loads a dump's rows in batches, in several sessions. A bad row does not prevent the other rows from loading.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use reeve_schema::lexer::Lexer;
 use sqlx::PgConnection;
@@ -80,17 +81,14 @@ impl Rows<'_> {
     pub(super) async fn load(
         &self,
         archive: &mut Archive<'_>,
-        [first, second]: &mut [PgConnection; 2],
+        sessions: &mut [PgConnection],
         until: Option<BTreeSet<i64>>,
         differences: &mut Differences,
     ) -> Result<(), Error> {
         let (sender, receiver) = mpsc::channel(1);
         let receiver = tokio::sync::Mutex::new(receiver);
-        tokio::try_join!(
-            self.read(archive, sender, until, differences),
-            self.work(first, &receiver),
-            self.work(second, &receiver)
-        )?;
+        let workers = try_join_all(sessions.iter_mut().map(|session| self.work(session, &receiver)));
+        tokio::try_join!(self.read(archive, sender, until, differences), workers)?;
         for target in self.targets.values() {
             if let Some((count, rejection)) = target.lost.lock().take() {
                 differences.add_rows(&target.object, format!("lacks {count} of its rows: {rejection}"));

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use sqlx::PgConnection;
 use sqlx::postgres::PgDatabaseError;
@@ -95,15 +96,10 @@ pub(super) async fn in_order(session: &mut PgConnection, jobs: Vec<Job>) -> Resu
     work(session, &Mutex::new(jobs.into())).await
 }
 
-/// Runs the jobs in two sessions. If two jobs deadlock, one is returned as failed, and [`retry`] runs it again.
-pub(super) async fn in_parallel(
-    [first, second]: &mut [PgConnection; 2],
-    jobs: Vec<Job>,
-) -> Result<Failed, Error> {
+/// Runs the jobs in all sessions. If two jobs deadlock, one is returned as failed, and [`retry`] runs it again.
+pub(super) async fn in_parallel(sessions: &mut [PgConnection], jobs: Vec<Job>) -> Result<Failed, Error> {
     let queue = Mutex::new(jobs.into());
-    let (mut failed, more) = tokio::try_join!(work(first, &queue), work(second, &queue))?;
-    failed.extend(more);
-    Ok(failed)
+    Ok(try_join_all(sessions.iter_mut().map(|session| work(session, &queue))).await?.concat())
 }
 
 /// Retries the failed jobs until a pass makes no progress. A dump does not record what a function's body depends on. A

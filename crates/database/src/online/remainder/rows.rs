@@ -5,12 +5,12 @@ use sqlx::PgConnection;
 
 use super::{Sides, differs};
 use crate::backup::contents::hash::Sum;
-use crate::backup::contents::record::PIECE_BYTES;
+use crate::backup::contents::output::{Output, PIECE_BYTES};
 use crate::backup::contents::relations::{Relation, column_list};
 use crate::error::Error;
 use crate::identifiers::quoted;
 use crate::online::apply::{self, Applier};
-use crate::online::compare::{execute, hash};
+use crate::online::compare::execute;
 use crate::online::tables::{self, Table};
 
 /// Identifies the current version of each view's row in `pg_class`. Every refresh, including a concurrent one, updates
@@ -102,10 +102,9 @@ async fn is_populated(session: &mut PgConnection, view: &str) -> Result<bool, Er
 }
 
 async fn is_same(sides: &mut Sides, read: &str) -> Result<bool, Error> {
-    let (wanted, found) = tokio::try_join!(
-        hash(&mut sides.source, read, Sum::default(), &sides.progress),
-        hash(&mut sides.target, read, Sum::default(), &sides.progress)
-    )?;
+    let output = Output::none(&sides.progress);
+    let (wanted, found) =
+        tokio::try_join!(output.copy(&mut sides.source, read), output.copy(&mut sides.target, read))?;
     Ok(wanted == found)
 }
 
@@ -135,7 +134,7 @@ async fn transfer(
 }
 
 async fn verify(sides: &mut Sides, read: &str, sent: Sum) -> Result<(), Error> {
-    match hash(&mut sides.target, read, Sum::default(), &sides.progress).await? == sent {
+    match Output::none(&sides.progress).copy(&mut sides.target, read).await? == sent {
         true => Ok(()),
         false => Err(differs()),
     }

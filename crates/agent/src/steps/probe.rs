@@ -119,7 +119,7 @@ pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, E
         "SELECT datname::text FROM {databases} d WHERE known_as ~ '^t_[0-9a-f]{12}$' AND known_as <> $1 \
          AND known_as NOT IN (SELECT tenant FROM {adopted} a WHERE NOT is_sealed) \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \
-         ORDER BY 1 LIMIT 1",
+         ORDER BY d.datname LIMIT 1",
     ))
     .bind(context.tenant.id.to_string())
     .bind(server.is_shared())

@@ -55,9 +55,9 @@ const CHECK_QUERY: &str = "
         d.defaclrole, 0::oid FROM pg_default_acl d
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
           AND (d.defaclrole IN {our_roles} OR NOT EXISTS (SELECT FROM adoption))
-    UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, r.rolname), p.proowner, p.oid FROM pg_proc p
-        JOIN pg_roles r ON r.oid = p.proowner
-        WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> $4 AND r.oid NOT IN (SELECT oid FROM old_roles)
+    UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, pg_get_userbyid(p.proowner)), p.proowner, p.oid FROM pg_proc p
+        WHERE p.prosecdef AND p.oid >= 16384 AND left(pg_get_userbyid(p.proowner), 14) <> $4
+          AND p.proowner NOT IN (SELECT oid FROM old_roles)
           AND NOT (EXISTS (SELECT FROM adoption) AND EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'))
     UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
@@ -69,10 +69,9 @@ const CHECK_QUERY: &str = "
           AND NOT (p.prokind = 'a' AND (left(pg_get_userbyid(p.proowner), 14) = $4 OR p.proowner IN (SELECT oid FROM old_roles)))
           -- PostgreSQL makes the constructors of a range type itself.
           AND NOT (p.prosrc ~ '^(multi)?range_constructor[0-3]$' AND l.lanname = 'internal')
-    UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, r.rolname), c.relowner, c.oid FROM pg_class c
-        JOIN pg_roles r ON r.oid = c.relowner
-        WHERE c.oid >= 16384 AND left(r.rolname, 14) <> $4 AND c.relkind NOT IN ('t', 'i', 'I')
-          AND r.oid NOT IN (SELECT oid FROM old_roles)
+    UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, pg_get_userbyid(c.relowner)), c.relowner, c.oid FROM pg_class c
+        WHERE c.oid >= 16384 AND left(pg_get_userbyid(c.relowner), 14) <> $4 AND c.relkind NOT IN ('t', 'i', 'I')
+          AND c.relowner NOT IN (SELECT oid FROM old_roles)
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
           -- For an extension's composite type, pg_depend lists the type as a member, but not the type's relation.

@@ -17,7 +17,7 @@ use crate::server::capabilities::Capability;
 const ROLES: &str = "SELECT left(rolname, 14), rolname::text, rolcanlogin, \
     rolpassword IS NOT NULL, coalesce(rolpassword LIKE 'SCRAM-SHA-256$%', true), \
     coalesce(rolvaliduntil < now(), false), encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') \
-    FROM {roles} WHERE ($1::text IS NULL OR left(rolname, 14) = $1) \
+    FROM {roles} WHERE ($1::text IS NULL OR rolname BETWEEN $1::name AND ($1 || '~')::name) \
         AND rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig))?$' AND oid IN {our_roles}";
 
 /// The result of [`check`].

@@ -2,7 +2,8 @@
 
 use reeve_domain::machine::frozen_text::{ORPHANED, ORPHANED_DATABASE};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
-use sqlx::PgConnection;
+use sqlx::postgres::PgArguments;
+use sqlx::{Arguments, PgConnection};
 
 use super::{AllowedObjects, CheckTarget, found, shared_server, streams, tenant};
 use crate::error::Error;
@@ -10,13 +11,13 @@ use crate::server::Server;
 use crate::server::capabilities::Capability;
 
 /// SQL that extracts the tenant's ID from a role's name. The name is reliable, because only Reeve creates roles and it
-/// always uses this pattern.
+/// always uses this pattern. The pattern captures nothing, because that is ten times slower than matching.
 macro_rules! tenant_of {
     ($role:literal) => {
         concat!(
-            "substring(",
-            $role,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}{or_dump}{or_former}))?$')"
+            "CASE WHEN ", $role,
+            " ~ '^t_[0-9a-f]{12}(?:_(?:a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}{or_dump}{or_former}))?$' \
+             THEN left(", $role, ", 14) END"
         )
     };
 }
@@ -24,27 +25,57 @@ macro_rules! tenant_of {
 /// tenant's ID with a `_new_…` or `_old_…` suffix. To match an adopted database too, pass `known_as` of `{databases}`.
 macro_rules! tenant_in {
     ($database:literal) => {
-        concat!("substring(", $database, "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')")
+        concat!(
+            "CASE WHEN ",
+            $database,
+            " ~ '^t_[0-9a-f]{12}(?:_(?:new|old)_[0-9a-f]{16})?$' THEN left(",
+            $database,
+            ", 14) END"
+        )
     };
 }
 pub(super) use {tenant_in, tenant_of};
 
+/// Selects the OIDs of the roles and databases that a check of the tenant `$1` is about: all but the other tenants'
+/// databases and their usual roles. The queries start from these objects, so that their cost barely depends on the
+/// other tenants. The roles are matched without a regular expression, which would take most of the check's time.
+const SCOPE: &str = "WITH others (oid, name) AS MATERIALIZED (
+        SELECT oid, known_as::text FROM {databases} d WHERE known_as <> $1 AND known_as ~ '^t_[0-9a-f]{12}$')
+    SELECT ARRAY(SELECT oid::bigint FROM pg_roles WHERE left(rolname, 14) NOT IN (SELECT name FROM others)
+            OR substr(rolname, 15) NOT IN ('', '_a', '_b', '_ddl', '_mig')),
+        ARRAY(SELECT oid::bigint FROM pg_database WHERE oid NOT IN (SELECT oid FROM others))";
+/// SQL that is true if the check is about the role with this OID.
+macro_rules! checks_role {
+    ($oid:literal) => {
+        concat!("($4::bigint[] IS NULL OR ", $oid, " = ANY ($4::oid[]))")
+    };
+}
+/// SQL that is true if the check is about the database with this OID.
+macro_rules! checks_database {
+    ($oid:literal) => {
+        concat!("($5::bigint[] IS NULL OR ", $oid, " = ANY ($5::oid[]))")
+    };
+}
+
 /// Builds a query that returns a bounded number of distinct (tenant, subject) rows. The tenants' rows are interleaved,
 /// so that one tenant's findings cannot crowd out another's. `$1`: allowed roles. `$2`: allowed databases. `$3`: the
-/// one tenant to check, or NULL for all.
+/// one tenant to check, or NULL for all. `$4` and `$5`: its [`SCOPE`], or NULL.
 ///
-/// The CTEs `roles` and `dbs` are materialized, so the tenant's ID is extracted only once for each role and database.
+/// The CTEs `roles` and `dbs` are not materialized, so the tenant's ID is extracted only for rows that a join keeps.
+/// That does not hold for the optional side of an outer join. `checked_roles` and `checked_dbs` are materialized, so
+/// that the planner cannot test a regular expression before it tests the scope.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
-            "WITH RECURSIVE roles (oid, name, tenant) AS MATERIALIZED (
+            "WITH RECURSIVE roles (oid, name, tenant) AS NOT MATERIALIZED (
                 SELECT oid, rolname, ", tenant_of!("rolname"), " FROM {roles}),
-             dbs (oid, name, tenant) AS MATERIALIZED (
+             dbs (oid, name, tenant) AS NOT MATERIALIZED (
                 SELECT oid, datname, ", tenant_in!("datname"), " FROM pg_database),
+             checked_roles AS MATERIALIZED (SELECT * FROM {roles} WHERE ", checks_role!("oid"), "),
+             checked_dbs AS MATERIALIZED (SELECT * FROM dbs WHERE ", checks_database!("oid"), "),
              findings (tenant, subject) AS (", $($part),*, ")
              SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
-             WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3)
-               AND $1::text[] IS NOT NULL AND $2::text[] IS NOT NULL{of_our_tenants}
+             WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3){of_our_tenants}
              ORDER BY row_number() OVER (PARTITION BY tenant ORDER BY subject), tenant NULLS LAST LIMIT 2000"
         )
     };
@@ -56,19 +87,19 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         check_query!(
             // Materialize the privileges first. Otherwise the planner may scan the roles once for each database.
             "WITH a AS MATERIALIZED (
-                SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d
+                SELECT d.oid, d.datdba, g.grantee, g.privilege_type, g.is_grantable FROM pg_database d JOIN checked_dbs USING (oid)
                 CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) g
                 -- Skip a side database that is still being created: it is closed, and has no privileges yet.
                 WHERE d.datallowconn OR d.datacl IS NOT NULL OR d.datname !~ '_new_[0-9a-f]{16}$')
              SELECT b.tenant, format('database %s: %s to %s', b.name, a.privilege_type,
-                       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.name::text, 'a dropped role') END)
-             FROM a JOIN dbs b ON b.oid = a.oid LEFT JOIN roles r ON r.oid = a.grantee
+                       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE coalesce(r.rolname::text, 'a dropped role') END)
+             FROM a JOIN checked_dbs b ON b.oid = a.oid LEFT JOIN {roles} r ON r.oid = a.grantee
              WHERE b.name <> 'template0' AND a.grantee <> a.datdba
-               AND (a.grantee = 0 OR a.is_grantable OR r.tenant IS DISTINCT FROM coalesce(b.tenant, b.name::text))
-               AND (r.name IS NULL OR r.name <> ALL ($1))
+               AND (a.grantee = 0 OR a.is_grantable OR ", tenant_of!("r.rolname"), " IS DISTINCT FROM coalesce(b.tenant, b.name::text))
+               AND (r.rolname IS NULL OR r.rolname <> ALL ($1))
              UNION ALL
              SELECT coalesce(b.tenant, o.tenant), format('database %s: owned by %s', b.name, o.name)
-             FROM dbs b JOIN pg_database d ON d.oid = b.oid JOIN roles o ON o.oid = d.datdba
+             FROM checked_dbs b JOIN pg_database d ON d.oid = b.oid JOIN roles o ON o.oid = d.datdba
              WHERE o.name <> CASE WHEN b.name IN ('postgres', 'template0', 'template1') THEN {account}
                 ELSE 'ctl_owner' END AND b.name <> ALL ($2)"
         ),
@@ -77,10 +108,10 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         Rule::Membership,
         check_query!(
             "WITH RECURSIVE c (m, g) AS (
-                SELECT member, roleid FROM pg_auth_members{unless_joined}
-                UNION SELECT c.m, a.roleid FROM c JOIN pg_auth_members a ON a.member = c.g)
+                SELECT member, roleid FROM pg_auth_members WHERE ", checks_role!("roleid"), "
+                UNION SELECT a.member, c.g FROM c JOIN pg_auth_members a ON a.roleid = c.m)
              SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
-             FROM c JOIN roles m ON m.oid = c.m JOIN roles g ON g.oid = c.g
+             FROM c JOIN roles m ON m.oid = c.m{unless_joined} JOIN roles g ON g.oid = c.g
              WHERE m.tenant IS DISTINCT FROM g.tenant AND (m.name <> ALL ($1) OR m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load', 'ctl_move', 'ctl_audit'))
                     AND (m.name, g.name) <> ('ctl_dump', 'pg_read_all_data')
                     AND NOT (g.name IN ('ctl_load', 'ctl_move') AND m.name ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$')
@@ -97,7 +128,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
         check_query!(
             "SELECT left(rolname, 14), format('role %s: can log in, %s', rolname,
                 CASE WHEN rolname ~ '_(read|login|former)$' THEN 'but should not' ELSE 'and does not expire' END)
-             FROM {roles}
+             FROM checked_roles
              WHERE rolcanlogin AND (rolname ~ '^t_[0-9a-f]{12}_(read|login{or_former})$'
                 OR rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND NOT coalesce(isfinite(rolvaliduntil), false))"
         ),
@@ -131,8 +162,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
             "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
              FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
                 WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
-                    OR dbid = ANY (ARRAY(SELECT oid FROM dbs WHERE tenant = $3))
-                    OR refobjid = ANY (ARRAY(SELECT oid FROM roles WHERE tenant = $3)))) s
+                    OR dbid = ANY (ARRAY(SELECT oid FROM checked_dbs WHERE tenant = $3))
+                    OR refobjid = ANY (ARRAY(SELECT oid FROM checked_roles WHERE ", tenant_of!("rolname"), " = $3)))) s
              JOIN roles r ON r.oid = s.refobjid JOIN dbs b ON b.oid = s.dbid
              WHERE r.tenant <> coalesce(b.tenant, b.name::text) AND r.name <> ALL ($1)"
         ),
@@ -145,7 +176,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                 (d.datistemplate AND d.datname NOT IN ('template0', 'template1'), 'is a template'),
                 (d.datname = 'template0' AND d.datallowconn, 'allows connections')
              ) AS odd (broken, why)
-             WHERE odd.broken"
+             WHERE ", checks_database!("d.oid"), " AND odd.broken"
         ),
     ),
     (
@@ -183,7 +214,9 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
              FROM pg_db_role_setting s
              LEFT JOIN {databases} d ON d.oid = s.setdatabase LEFT JOIN {roles} r ON r.oid = s.setrole
              CROSS JOIN LATERAL unnest(s.setconfig) v
-             WHERE NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
+             WHERE (s.setrole <> 0 AND ", checks_role!("s.setrole"), "
+                    OR s.setrole = 0 AND (s.setdatabase = 0 OR ", checks_database!("s.setdatabase"), "))
+               AND NOT (s.setdatabase = 0 AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_mig$', false)
                         AND v = 'role=' || left(r.rolname, 14) || '_ddl')
                -- Allow the setting with which the audit log records every statement of a superuser.
                AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND v = 'log_statement=all')
@@ -199,7 +232,7 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                AND (r.rolname IS NULL OR r.rolname <> ALL ($1) OR r.rolname = {account}){of_our_roles}
              UNION ALL
              SELECT ", tenant_of!("m.rolname"), ", format('role %s: does not switch to its _ddl role at login', m.rolname)
-             FROM {roles} m
+             FROM checked_roles m
              WHERE m.rolname ~ '^t_[0-9a-f]{12}_mig$' AND NOT EXISTS (
                 SELECT FROM pg_db_role_setting s WHERE s.setrole = m.oid AND s.setdatabase = 0
                 AND 'role=' || left(m.rolname, 14) || '_ddl' = ANY (s.setconfig))"
@@ -214,9 +247,9 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                 UNION ALL
                 SELECT 'parameter ' || p.parname, 10, g.grantee, g.privilege_type
                 FROM pg_parameter_acl p CROSS JOIN LATERAL aclexplode(p.paracl) g)
-             SELECT r.tenant, format('%s: %s to %s', a.what, a.privilege_type, coalesce(r.name::text, 'PUBLIC'))
-             FROM a LEFT JOIN roles r ON r.oid = a.grantee
-             WHERE a.grantee <> a.owner AND (r.name IS NULL OR r.name <> ALL ($1))"
+             SELECT ", tenant_of!("r.rolname"), ", format('%s: %s to %s', a.what, a.privilege_type, coalesce(r.rolname::text, 'PUBLIC'))
+             FROM a LEFT JOIN {roles} r ON r.oid = a.grantee
+             WHERE a.grantee <> a.owner AND (r.rolname IS NULL OR r.rolname <> ALL ($1))"
         ),
     ),
     (
@@ -235,23 +268,51 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     ),
 ];
 
-/// Lists unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one
-/// tenant to check, or NULL for all. `$5`: the canary database.
+/// Lists unknown roles and databases. `$1` to `$5` are as in [`check_query`]. `$6`: known tenants. `$7`: the canary
+/// database.
 const UNKNOWN: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
     tenant_of!("rolname"),
     ", 'role', rolname::text FROM {roles}
-        WHERE rolname !~ '^pg_' AND rolname <> ALL ($1) AND oid IN {our_roles}
+        WHERE ",
+    checks_role!("oid"),
+    " AND rolname !~ '^pg_' AND rolname <> ALL ($1) AND oid IN {our_roles}
         UNION ALL
         SELECT ",
     tenant_in!("known_as"),
     ", 'database', datname::text FROM {databases} d
-        WHERE datname NOT IN ('postgres', 'template0', 'template1', $5) AND datname <> ALL ($2)
-            AND oid IN {our_databases}
+        WHERE ",
+    checks_database!("oid"),
+    " AND datname NOT IN ('postgres', 'template0', 'template1', $7)
+            AND datname <> ALL ($2) AND oid IN {our_databases}
      ) AS findings (tenant, kind, name)
-     WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
+     WHERE (tenant IS NULL OR tenant <> ALL ($6)) AND ($3::text IS NULL OR tenant IS NULL OR tenant = $3)"
 );
+
+/// The parameters `$1` to `$5` of every query.
+async fn arguments(
+    server: &Server,
+    session: &mut PgConnection,
+    allowed: &AllowedObjects,
+    target: CheckTarget<'_>,
+) -> Result<PgArguments, Error> {
+    let scope: Option<(Vec<i64>, Vec<i64>)> = match target.only() {
+        Some(tenant) => Some(sqlx::query_as(fill(server, SCOPE)).bind(tenant).fetch_one(session).await?),
+        None => None,
+    };
+    let (roles, databases) = scope.unzip();
+    let mut all = PgArguments::default();
+    let added = [
+        all.add(allowed.all_roles(server)),
+        all.add(&allowed.databases),
+        all.add(target.only()),
+        all.add(roles),
+        all.add(databases),
+    ];
+    added.into_iter().collect::<Result<(), _>>().map_err(sqlx::Error::Encode)?;
+    Ok(all)
+}
 
 /// Fills in a query's placeholders.
 ///
@@ -260,7 +321,7 @@ const UNKNOWN: &str = concat!(
 fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     let unless_joined = match server.capabilities().has(Capability::ActAsAnyRole) {
         true => "",
-        false => " WHERE pg_get_userbyid(member) <> session_user",
+        false => " AND m.name <> session_user",
     };
     let (of_our_tenants, of_our_roles, or_dump) = match server.is_shared() {
         true => (
@@ -305,14 +366,10 @@ pub async fn plans(
     allowed: &AllowedObjects,
     target: CheckTarget<'_>,
 ) -> Result<Vec<(Rule, String)>, Error> {
-    let mut plans = Vec::new();
+    let (arguments, mut plans) = (arguments(server, session, allowed, target).await?, Vec::new());
     for (rule, sql) in queries(server) {
-        let lines: Vec<String> = sqlx::query_scalar(fill(server, &format!("EXPLAIN {sql}")))
-            .bind(allowed.all_roles(server))
-            .bind(&allowed.databases)
-            .bind(target.only())
-            .fetch_all(&mut *session)
-            .await?;
+        let explain = sqlx::query_scalar_with(fill(server, &format!("EXPLAIN {sql}")), arguments.clone());
+        let lines: Vec<String> = explain.fetch_all(&mut *session).await?;
         plans.push((rule, lines.join("\n")));
     }
     Ok(plans)
@@ -325,27 +382,18 @@ pub async fn check(
     allowed: &AllowedObjects,
     target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
-    let roles = allowed.all_roles(server);
-    let only = target.only();
-    let mut all = Vec::new();
+    let (mut arguments, mut all) = (arguments(server, session, allowed, target).await?, Vec::new());
     for (rule, sql) in queries(server) {
-        let rows: Vec<(Option<String>, String)> = sqlx::query_as(fill(server, sql))
-            .bind(&roles)
-            .bind(&allowed.databases)
-            .bind(&only)
-            .fetch_all(&mut *session)
-            .await?;
-        let findings = rows.into_iter();
-        all.extend(findings.map(|(of, subject)| found(rule, tenant(of), subject, "")));
+        let rows: Vec<(Option<String>, String)> =
+            sqlx::query_as_with(fill(server, sql), arguments.clone()).fetch_all(&mut *session).await?;
+        all.extend(rows.into_iter().map(|(of, subject)| found(rule, tenant(of), subject, "")));
     }
-    let unknown: Vec<(Option<String>, String, String)> = sqlx::query_as(fill(server, UNKNOWN))
-        .bind(&roles)
-        .bind(&allowed.databases)
-        .bind(target.known())
-        .bind(&only)
-        .bind(server.canary())
-        .fetch_all(&mut *session)
-        .await?;
+    arguments
+        .add(target.known())
+        .and_then(|()| arguments.add(server.canary()))
+        .map_err(sqlx::Error::Encode)?;
+    let unknown: Vec<(Option<String>, String, String)> =
+        sqlx::query_as_with(fill(server, UNKNOWN), arguments).fetch_all(&mut *session).await?;
     all.extend(unknown.into_iter().map(|(of, kind, name)| {
         // An object that is named like a tenant's object may belong to a tenant that this agent does not know yet.
         // Such an object is reported as orphaned. Any other object is reported as unknown.
@@ -356,7 +404,7 @@ pub async fn check(
         };
         found(Rule::Unknown, tenant(of), subject, "")
     }));
-    if server.is_shared() && only.is_none() {
+    if server.is_shared() && target.only().is_none() {
         all.extend(shared_server::open_databases(server, session, allowed).await?);
         all.extend(shared_server::old_logins(server).await?);
     }

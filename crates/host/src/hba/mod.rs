@@ -13,8 +13,8 @@ use reeve_domain::values::Cidr;
 use self::access::{Allowlists, Blocked};
 use crate::members::standbys::STANDBY;
 
-/// Renders the whole file. The order matters: each tenant's allow rules come before that tenant's reject rule, and the
-/// catch-all reject rules come last.
+/// Renders the whole file. The rules that reject everything else come last. PostgreSQL parses the file at each reload,
+/// so a tenant gets as few lines as possible.
 ///
 /// `own` is the address from which the agent's probe connects. A tenant's logins may always connect from that address,
 /// but need a password and TLS like any client. A replication connection is allowed only if it comes from an address
@@ -53,7 +53,6 @@ pub fn render(
         for cidr in from.iter().filter(|cidr| cidr.to_string() != own) {
             let _ = writeln!(text, "hostssl {tenant} {a},{b},+{personal} {cidr} scram-sha-256");
         }
-        let _ = writeln!(text, "host {tenant} all all reject");
     }
     for cidr in standbys {
         let _ = writeln!(text, "hostssl replication {STANDBY} {cidr} scram-sha-256");
@@ -75,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_tenant_has_its_allow_and_reject_rules() {
+    fn each_tenant_has_its_rules_and_everything_else_is_rejected() {
         let cidr = |text| Cidr::parse(text).unwrap();
         let allowlists = Allowlists::from([
             (TenantId::from_random(3), vec![cidr("10.3.0.0/16")]),
@@ -98,15 +97,12 @@ mod tests {
              hostssl sameuser +ctl_move all scram-sha-256 clientcert=verify-ca\n\
              local t_000000000001 t_000000000001_mig scram-sha-256\n\
              hostssl t_000000000001 t_000000000001_a,t_000000000001_b,+t_000000000001_login 127.0.0.1/32 scram-sha-256\n\
-             host t_000000000001 all all reject\n\
              local t_000000000002 t_000000000002_mig scram-sha-256\n\
              hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 127.0.0.1/32 scram-sha-256\n\
              hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 10.1.0.0/16 scram-sha-256\n\
              hostssl t_000000000002 t_000000000002_a,t_000000000002_b,+t_000000000002_login 2001:db8::/32 scram-sha-256\n\
-             host t_000000000002 all all reject\n\
              local t_000000000003 t_000000000003_mig scram-sha-256\n\
              hostssl t_000000000003 t_000000000003_a,t_000000000003_b,+t_000000000003_login 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n\
-             host t_000000000003 all all reject\n\
              hostssl replication ctl_standby 10.9.0.7/32 scram-sha-256\n\
              local all all reject\n\
              host all,replication all all reject\n"

@@ -13,7 +13,10 @@ use crate::handle::Host;
 /// Two rules are exempt and may allow any address. The first lets a group's members connect to each other with a
 /// certificate. The second is for moving a tenant: it lets the old server connect to the tenant's new database with a
 /// certificate and a password.
-const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
+///
+/// `$1` lists the tenants that the check is not about. The rules for their databases are only parsed.
+const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules \
+        WHERE error IS NOT NULL OR cardinality(database) > 1 OR database[1] NOT IN (SELECT unnest($1::text[]))) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \
     UNION ALL \
@@ -45,7 +48,9 @@ pub(super) async fn check(
     target: CheckTarget<'_>,
 ) -> Result<Vec<ObservedFinding>, Error> {
     type Row = (Option<String>, String, Option<String>, String);
-    let open: Vec<Row> = sqlx::query_as(OPEN).fetch_all(&mut *session).await?;
+    let others = host.hba().allowlists().into_keys().filter(|tenant| !target.is_about(tenant));
+    let others: Vec<String> = others.map(|tenant| tenant.to_string()).collect();
+    let open: Vec<Row> = sqlx::query_as(OPEN).bind(others).fetch_all(&mut *session).await?;
     let findings = open.into_iter().map(|(of, what, why, detail)| {
         let subject = why.map_or(what.clone(), |why| format!("{what}: {why}"));
         found(Rule::Hba, tenant(of), subject, detail)

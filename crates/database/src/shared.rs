@@ -22,7 +22,7 @@ const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
         WHERE rolname = {owner} AND oid NOT IN {our_roles} \
     UNION ALL SELECT 'database ' || datname FROM pg_database WHERE datname = $1 AND oid NOT IN {our_databases}";
 const TENANTS: &str = "SELECT datname::text FROM pg_database WHERE oid IN {our_databases} \
-    UNION SELECT rolname::text FROM pg_roles WHERE oid IN {our_roles}";
+    UNION SELECT rolname::text FROM pg_roles WHERE (oid IN {our_roles}) IS TRUE";
 
 /// Creates the cluster's control roles and its canary database. Safe to repeat, and needs no lock.
 pub async fn claim(server: &Server) -> Result<(), Error> {

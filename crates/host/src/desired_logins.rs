@@ -18,7 +18,7 @@ use crate::hba::rules::HbaRules;
 /// verifier. The checksum is empty if the agent's account cannot read verifiers.
 const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, \
         CASE rolpassword WHEN '********' THEN '' ELSE encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') END \
-    FROM {roles} WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND oid IN {our_roles} \
+    FROM {roles} WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND (oid IN {our_roles}) IS TRUE \
     AND (rolpassword LIKE 'SCRAM-SHA-256$%' OR rolpassword = '********')";
 
 /// The tenant roles that may log in.

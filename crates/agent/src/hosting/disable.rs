@@ -28,8 +28,8 @@ pub(crate) async fn writers(hosting: &Hosting, tenant: &TenantId) -> Result<(), 
 
 /// If the tenant's reader role is able to change data, disables the tenant's read-only logins and ends their sessions.
 pub(crate) async fn unsafe_readers(hosting: &Hosting, tenant: &TenantId) -> Result<(), Error> {
-    let mut readers = roles::all(hosting.server()).await?;
-    readers.retain(|role| role.tenant == *tenant && role.access == Access::ReadOnly);
+    let mut readers = roles::all_of(hosting.server(), tenant).await?;
+    readers.retain(|role| role.access == Access::ReadOnly);
     if readers.is_empty() {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use crate::server::{Server, Statement};
 macro_rules! with_old_logins {
     ($query:literal) => {
         concat!(
-            "WITH RECURSIVE open AS MATERIALIZED (SELECT * FROM {adopted} a WHERE NOT is_sealed AND former IN {our_roles}),
+            "WITH RECURSIVE open AS MATERIALIZED (SELECT * FROM {adopted} a WHERE NOT is_sealed AND (former IN {our_roles}) IS TRUE),
             others AS MATERIALIZED (SELECT oid FROM pg_roles WHERE rolname <> session_user AND oid NOT IN {our_roles}),
             reached (tenant, datname, id) AS (
                 SELECT tenant, datname, former FROM open

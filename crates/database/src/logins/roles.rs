@@ -12,9 +12,10 @@ use crate::server::Server;
 use crate::server::capabilities::Capability;
 
 /// Returns each role's name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
+/// `$1` is the start of their names.
 const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
         CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
-    FROM {roles} WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND oid IN {our_roles}";
+    FROM {roles} WHERE rolname BETWEEN $1::text::name AND ($1 || '~')::name AND rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND (oid IN {our_roles}) IS TRUE";
 const HAS_DEPENDENTS: &str = "2BP01";
 
 /// The state of a login's role in PostgreSQL's catalog.
@@ -42,8 +43,17 @@ impl Role {
 
 /// The roles of all tenants' personal logins.
 pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
+    starting_with(server, "t_").await
+}
+
+/// The roles of one tenant's personal logins.
+pub async fn all_of(server: &Server, tenant: &TenantId) -> Result<Vec<Role>, Error> {
+    starting_with(server, tenant.as_str()).await
+}
+
+async fn starting_with(server: &Server, start: &str) -> Result<Vec<Role>, Error> {
     let rows: Vec<(String, bool, String, i64, i32)> =
-        sqlx::query_as(server.fill(ROLES)).fetch_all(server).await?;
+        sqlx::query_as(server.fill(ROLES)).bind(start).fetch_all(server).await?;
     let has_verifiers = server.capabilities().has(Capability::ReadVerifiers);
     let role =
         |(name, can_log_in, verifier, expires_ms, connection_limit): (String, bool, String, i64, i32)| {
@@ -61,10 +71,9 @@ pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
     Ok(rows.into_iter().filter_map(role).collect())
 }
 
-/// The roles of a tenant's personal logins.
+/// The role names of one tenant's personal logins.
 pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>, Error> {
-    let own = all(server).await?.into_iter().filter(|role| role.tenant == *tenant);
-    Ok(own.map(|role| role.name).collect())
+    Ok(all_of(server, tenant).await?.into_iter().map(|role| role.name).collect())
 }
 
 /// A warning that lists the safeguards for personal logins that the admin account cannot enforce. Empty if the account

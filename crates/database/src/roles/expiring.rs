@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::identifiers::{Ident, literal};
+use crate::identifiers::{Ident, literal, ours};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
 /// How many times to check that terminated sessions are gone.
 const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Selects the process ids of the sessions of the role `$1`. It avoids `pg_stat_activity`: that view first lists all of
+/// the account's role memberships, of which a shared server has several for each tenant.
+pub(super) const SESSIONS: &str = "SELECT pg_stat_get_backend_pid(id) AS pid FROM pg_stat_get_backend_idset() AS id \
+    WHERE pg_stat_get_backend_userid(id) = to_regrole($1)";
 
 /// A statement that lets the role log in until `until`. PostgreSQL enforces that time, even while the agent is down.
 /// Sessions that are already open continue after that time.
@@ -38,8 +43,8 @@ pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limi
 pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     refuse_logins(server, role, connection_limit).await?;
     for attempt in 1..=POLLS_MAX {
-        let ended = sqlx::query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1")
-            .bind(role.as_str())
+        let ended = sqlx::query(ours(format!("SELECT pg_terminate_backend(pid) FROM ({SESSIONS}) AS s")))
+            .bind(role.quoted())
             .fetch_all(server)
             .await?;
         if ended.is_empty() {

@@ -7,15 +7,27 @@ use zeroize::Zeroizing;
 
 use super::expiring;
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix, literal};
+use crate::identifiers::{Ident, RoleSuffix, literal, ours};
 use crate::scram::random_password;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
+/// The role's usual connection limit.
+const CONNECTIONS: u32 = 2;
+
 /// Enables the role with a new password and logs in. Call [`disable`] afterwards.
 pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
     // An interrupted attempt may have left a session open and the role enabled.
-    disable(server, tenant).await?;
+    let is_at_rest = format!(
+        "SELECT EXISTS (SELECT FROM pg_roles WHERE oid = to_regrole($1) AND NOT rolcanlogin AND rolconnlimit = \
+         {CONNECTIONS}) AND NOT EXISTS ({})",
+        expiring::SESSIONS
+    );
+    let is_at_rest = sqlx::query_scalar(ours(is_at_rest)).bind(Ident::role(tenant, RoleSuffix::Mig).quoted());
+    let is_at_rest: bool = is_at_rest.fetch_one(server).await?;
+    if !is_at_rest {
+        disable(server, tenant).await?;
+    }
     let password = enable(server, tenant, Server::quick_password_value).await?;
     let session = server.as_migrator(tenant, &password).await;
     if session.is_err() {
@@ -28,7 +40,7 @@ pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Er
 /// hours.
 pub async fn open_once(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
     let session = open(server, tenant).await?;
-    expiring::refuse_logins(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await?;
+    expiring::refuse_logins(server, &Ident::role(tenant, RoleSuffix::Mig), CONNECTIONS).await?;
     Ok(session)
 }
 
@@ -75,11 +87,11 @@ async fn enable(
         // `BYPASSRLS` takes effect only while a session is not acting as the owner role; see `schema::row_security`.
         opened.push_str(" BYPASSRLS");
     }
-    server.in_one_transaction("postgres", &[opened]).await?;
+    server.execute_ending_blockers("postgres", &[opened]).await?;
     Ok(password)
 }
 
 /// Stops the migration role from logging in, and ends its sessions.
 pub async fn disable(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    expiring::disable(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await
+    expiring::disable(server, &Ident::role(tenant, RoleSuffix::Mig), CONNECTIONS).await
 }

@@ -45,6 +45,8 @@ pub struct Runner<'a> {
     /// True while the current file runs in a single transaction, which means that none of its statements is committed
     /// yet.
     in_transaction: bool,
+    /// Whether the last statement's savepoint is still open. The next message releases it, which saves a round trip.
+    has_savepoint: bool,
 }
 
 impl<'a> Runner<'a> {
@@ -67,6 +69,7 @@ impl<'a> Runner<'a> {
             set_role,
             defers_flush: false,
             in_transaction: false,
+            has_savepoint: false,
         }
     }
 
@@ -99,7 +102,7 @@ impl<'a> Runner<'a> {
         ledger_rows: String,
     ) -> Result<(), Error> {
         let began = Instant::now();
-        self.in_transaction = migration.up.in_transaction;
+        (self.in_transaction, self.has_savepoint) = (migration.up.in_transaction, false);
         let mut start = match self.in_transaction {
             true => "BEGIN".to_owned(),
             false => ledger::record_start(migration),
@@ -120,7 +123,7 @@ impl<'a> Runner<'a> {
             }
         }
 
-        let mut finish = Vec::new();
+        let mut finish = Vec::from_iter(self.take_release());
         if !self.in_transaction {
             finish.push("BEGIN".to_owned());
         }
@@ -167,15 +170,20 @@ impl<'a> Runner<'a> {
         statement: &Statement,
         is_guarded: bool,
     ) -> sqlx::Result<()> {
+        let release = self.take_release();
         if !self.in_transaction || !is_guarded {
+            if let Some(release) = release {
+                self.execute(release).await?;
+            }
             return match self.send(statement).await {
                 Err(error) if !self.in_transaction && self.is_harmless(statement, &error) => Ok(()),
                 result => result,
             };
         }
-        self.execute("SAVEPOINT reeve_statement".to_owned()).await?;
+        self.execute(format!("{}; SAVEPOINT reeve_statement", release.unwrap_or_default())).await?;
         let Err(error) = self.send(statement).await else {
-            return self.execute("RELEASE reeve_statement".to_owned()).await;
+            self.has_savepoint = true;
+            return Ok(());
         };
         let undo = "ROLLBACK TO reeve_statement; RELEASE reeve_statement";
         if self.is_harmless(statement, &error) {
@@ -189,6 +197,10 @@ impl<'a> Runner<'a> {
         let started = ledger::record_start(migration);
         self.execute(format!("{undo}; {started}; COMMIT")).await?;
         self.send(statement).await
+    }
+
+    fn take_release(&mut self) -> Option<String> {
+        std::mem::take(&mut self.has_savepoint).then(|| "RELEASE reeve_statement".to_owned())
     }
 
     pub(super) fn is_harmless(&self, statement: &Statement, error: &sqlx::Error) -> bool {

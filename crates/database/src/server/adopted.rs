@@ -44,7 +44,7 @@ pub(crate) fn with_this_tenant(sql: &str) -> String {
     sql.replace("{this_tenant}", THIS_TENANT)
 }
 
-const ADOPTIONS: &str = "SELECT tenant, is_sealed FROM {adopted} a WHERE former IN {our_roles}";
+const ADOPTIONS: &str = "SELECT tenant, is_sealed FROM {adopted} a WHERE (former IN {our_roles}) IS TRUE";
 
 /// Whether an adopted database still admits the logins that it had before the adoption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Server {
         if !self.is_shared() {
             return Ok(());
         }
-        let query = "SELECT tenant, datname::text FROM {adopted} a WHERE former IN {our_roles}";
+        let query = "SELECT tenant, datname::text FROM {adopted} a WHERE (former IN {our_roles}) IS TRUE";
         loop {
             let changes = self.adopted.0.read().changes;
             let rows: Vec<(String, String)> = sqlx::query_as(self.fill(query)).fetch_all(self).await?;

@@ -167,6 +167,9 @@ impl Server {
     /// | `{databases}` | `pg_database` with one more column, `known_as`: the tenant's id for an adopted database, and otherwise `datname`. Needs an alias |
     /// | `{adopted}` | [`ADOPTED`]. Needs an alias |
     /// | `{this_tenant}` | [`THIS_TENANT`] |
+    ///
+    /// To test many rows, write `(oid IN {our_roles}) IS TRUE`. PostgreSQL then builds a hash table. Without `IS TRUE`
+    /// it plans a join, and with outdated statistics that join scans all roles for each row.
     pub fn fill(&self, sql: &str) -> AssertSqlSafe<String> {
         let catalog = match self.capabilities().has(Capability::ReadVerifiers) {
             true => "pg_authid",

@@ -19,9 +19,9 @@ const DATABASES: &str =
 /// A lost restore is recorded by setting this comment on the tenant's `_a` role. The record is kept apart from the
 /// tenant's [`Mark`], because other steps overwrite the mark.
 const RESTORE_LOST: &str = "reeve: the last restore was lost";
-const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
-    WHERE rolname ~ '^t_[0-9a-f]{12}_a$' AND oid IN {our_roles} AND oid IN ( \
-        SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
+const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_shdescription, pg_get_userbyid(objoid) AS rolname \
+    WHERE classoid = 'pg_authid'::regclass AND description = $1 AND rolname ~ '^t_[0-9a-f]{12}_a$' \
+        AND (objoid IN {our_roles}) IS TRUE";
 
 impl Admission {
     /// Supplies the registry's signed records, which are the only proof that a tenant has left this group. It is not

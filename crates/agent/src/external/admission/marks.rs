@@ -11,8 +11,8 @@ use reeve_database::online::closing;
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
 
-const ALL: &str = "SELECT left(r.rolname, 14), d.description FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
-    WHERE d.classoid = 'pg_authid'::regclass AND r.rolname ~ '^t_[0-9a-f]{12}_mig$' AND r.oid IN {our_roles}";
+const ALL: &str = "SELECT left(rolname, 14), description FROM pg_shdescription, pg_get_userbyid(objoid) AS rolname \
+    WHERE classoid = 'pg_authid'::regclass AND rolname ~ '^t_[0-9a-f]{12}_mig$' AND (objoid IN {our_roles}) IS TRUE";
 
 /// A tenant without a mark is being created or removed, and is never admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -112,6 +112,8 @@ impl RpcRunner<'_> {
             && call != "UsageService/ReadErrors"
             && call != "IntegrityService/CheckIntegrity"
             && call != "KeyService/ExportKeyRing"
+            && call != "TenantService/ListServerDatabases"
+            && call != "TenantService/GetAdoptionPlans"
             && !call.starts_with("LoginService/Create")
         {
             return match self.spec.ends {

@@ -455,6 +455,16 @@ pub(super) const CODES: &[Row] = &[
         "Correct the key that the message names in the agent's configuration.",
     ),
     (
+        "ADOPTION_REFUSED",
+        "The database cannot be adopted or released as it is.",
+        "Follow the message, and repeat the command. `reeve tenant adopt --dry-run` lists every obstacle to an adoption.",
+    ),
+    (
+        "OLD_LOGIN_IN_USE",
+        "The tenant was not sealed, because an old login has used its database in the last five minutes.",
+        "Move that client to the tenant's own login. `reeve tenant seal --dry-run` shows when each login was last used.",
+    ),
+    (
         "ADOPTED_DATABASE",
         "A step would have dropped or replaced an adopted database. Only `reeve tenant delete` may drop one.",
         "Follow the message. If the database is no longer needed, save its rows and drop it on the server.",

@@ -24,6 +24,9 @@ const HOSPITALS: [&str; 3] = ["cho-ray", "bach-mai", "viet-duc"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Stops the test if a scenario never completes.
 const POLLS_MAX: usize = 10_000;
+/// A response that arrives before it is awaited saves a poll, so one short run does not show that every await point was
+/// reached. A scenario is finished when it has completed for all tenants this many times in a row.
+const COMPLETIONS: usize = 5;
 const LOCK: i64 = 4711;
 
 fn domain(hospital: &str) -> String {
@@ -161,6 +164,9 @@ const SCENARIOS: [Scenario; 8] = [
         use futures::TryStreamExt;
         let mut session = pool.acquire().await?;
         let mut rows = session.fetch("SELECT repeat('x', 1000) FROM generate_series(1, 2000)");
+        rows.try_next().await?;
+        // The server may send rows as fast as they are read. This await point is always inside the result.
+        tokio::task::yield_now().await;
         while rows.try_next().await?.is_some() {}
     }),
 ];
@@ -230,26 +236,25 @@ async fn no_session_state_is_leaked(fleet: &reeve_local::Fleet) -> Result<()> {
         ensure!(state.left_behind == [0; 5], "{state:?}");
     }
     for (what, scenario) in SCENARIOS {
-        let mut ended = false;
-        let mut polls = 0;
-        while !ended {
+        let (mut polls, mut completed) = (0, 0);
+        while completed < COMPLETIONS {
+            let mut was_cancelled = false;
             for hospital in HOSPITALS {
                 let pool = pool(&service, hospital).await?;
-                let outcome = cancelled_after(polls, scenario(pool)).await;
-                ended = match outcome {
-                    Some(outcome) => outcome.map(|()| true).with_context(|| what.to_owned())?,
-                    None => false,
-                };
+                match cancelled_after(polls, scenario(pool)).await {
+                    Some(outcome) => outcome.with_context(|| what.to_owned())?,
+                    None => was_cancelled = true,
+                }
                 let now = session_states(&service).await.with_context(|| format!("{what}, {polls} polls"))?;
                 for (now, as_new) in now.iter().zip(&as_new) {
                     ensure!(now == as_new, "{what}, {polls} polls at {hospital}:\n{now:#?}\n{as_new:#?}");
                 }
             }
-            polls += 1;
+            (polls, completed) = if was_cancelled { (polls + 1, 0) } else { (polls, completed + 1) };
             ensure!(polls < POLLS_MAX, "the scenario never completes: {what}");
         }
         eprintln!("{what}: cancelled after each of {polls} polls");
-        ensure!(polls > 2, "{what} completed before it could be cancelled");
+        ensure!(polls >= 2, "{what} completed before it could be cancelled");
     }
     service.close().await;
     Ok(())

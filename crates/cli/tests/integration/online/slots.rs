@@ -9,7 +9,7 @@ use reeve_local::until;
 
 use super::{
     Failpoints, Hospitals, SOURCE, TENANT, TIMEOUT, expect_group, expect_no_leftovers, start_move,
-    two_groups, with_tenant,
+    two_groups, wait_ready, with_tenant,
 };
 use crate::backups::fixture::files_below;
 
@@ -55,6 +55,31 @@ async fn a_slot_is_dropped_only_if_its_move_is_abandoned_or_exceeds_the_wal_limi
     expect_no_leftovers(&app, TENANT).await?;
     app.expect_sql(TENANT, STATE, "0|0|d").await?;
     ensure!(passwords(&app).await?.is_empty());
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_to_a_time_during_a_move_has_the_original_replica_identities() -> Result<()> {
+    let fleet = two_groups().start().await?;
+    let app = Hospitals::new(&fleet, &[]).await?;
+    fleet.add_backup_stores(7).await?;
+    app.onboard_movable(TENANT).await?;
+    let id = app.database(TENANT)?;
+    app.sql(TENANT, &format!("SET ROLE {id}_ddl; CREATE TABLE public.keyless (n int)")).await?;
+    app.open_window(TENANT).await?;
+
+    let moving = start_move(&app, "hue --to eu --switch manual").await?;
+    wait_ready(&app, &moving.id).await?;
+    app.admit(TENANT, 1).await?;
+    let during = app.now().await?;
+    app.expect_sql(TENANT, STATE, "1|1|f").await?;
+    app.expect(&format!("op cancel {}", moving.id), 0, &["CANCELLED"])?;
+
+    let restored = app.admin.json(&format!("restore hue --time {during} --confirm hue"), 0)?;
+    ensure!(restored.get("warnings").is_none(), "{restored}");
+    app.expect_sql(TENANT, STATE, "0|0|d").await?;
+    expect_no_leftovers(&app, TENANT).await?;
     drop(app);
     fleet.shutdown().await
 }

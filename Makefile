@@ -6,7 +6,7 @@ reeve := $(CARGO_TARGET_DIR)/debug/reeve
 override POSTGRES := $(value POSTGRES)
 export POSTGRES
 
-.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-audit bench-audit-search bench-backup bench-cdc bench-console bench-databases bench-external bench-failover bench-keys bench-mask bench-monitoring bench-move bench-policy bench-rest bench-node bench-rollout alerts deny buf docs site package check-install
+.PHONY: help setup build release release-pgo demo dev lint test test-all chaos sim coverage bench bench-backup bench-cdc bench-databases bench-external bench-failover bench-monitoring bench-move bench-node bench-rollout alerts deny buf docs site package check-install
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -66,14 +66,6 @@ coverage: test ## `make test` on a build with counters: check the coverage gate,
 bench: ## compare the registry with a local etcd: ratios, plots and a CPU profile; ARGS=--quick is a smoke test
 	@scripts/bench.sh $(ARGS)
 
-bench-audit-search: setup ## time the search of one tenant's day among 100,000 audit records and among a million
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-audit-search.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
-
-bench-audit: setup ## compare pgbench with PostgreSQL's audit on and off; ARGS is the number of rounds and the seconds of each
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-audit.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
-
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
 	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
@@ -82,11 +74,7 @@ bench-cdc: setup ## measure change streams: against pg_recvlogical, with 2,000 t
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
-bench-console: ## time the console's list of tenants with 100 and with 100,000 of them
-	@scripts/bench-build.sh reeve-registry reeve-bench-console
-	@"$(CARGO_TARGET_DIR)/release/reeve-bench-console" $(ARGS)
-
-bench-databases: setup ## time onboarding, connecting, the isolation check and pgbench, with up to 1,000 tenants on one PostgreSQL
+bench-databases: setup ## time connecting, onboarding and the isolation check, with up to 1,000 tenants on one PostgreSQL
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
@@ -97,25 +85,9 @@ bench-external: setup ## compare an external group with an own one, count an idl
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
 	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
 
-bench-keys: setup ## compare resolve latency during a rotation of the root key with 10,000 tenants, and without
-	@scripts/bench-build.sh reeve-registry reeve-bench
-	@"$(CARGO_TARGET_DIR)/release/reeve-bench" --bin-dir "$(CARGO_TARGET_DIR)/release" --key-rotation $(ARGS)
-
-bench-mask: setup ## compare the time of a masked copy with a plain one; ARGS is the number of patients and of rounds
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-mask.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
-
 bench-monitoring: setup ## measure a flood of errors, and the checks of 1,000 tenants; ARGS is the number of tenants, of rounds and of seconds
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent
 	@scripts/bench_monitoring.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
-
-bench-policy: setup ## compare resolves and writes under 100 policies with none; ARGS is the number of rounds and the seconds of each
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-policy.sh "$(CARGO_TARGET_DIR)/release" $(ARGS)
-
-bench-rest: setup ## compare reads over REST with the same gRPC calls
-	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-rest
-	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rest" $(ARGS)
 
 bench-move: setup ## compare an online move with PostgreSQL's own subscription, and time its pause; ARGS is the sizes in MB (200 2000)
 	@scripts/bench-build.sh reeve reeve-registry reeve-agent

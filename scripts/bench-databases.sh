@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What tenants' databases cost on one real PostgreSQL of `reeve dev`: coming in as a service, onboarding, and a round of the
-# isolation audit with 10, 300 and 1 000 of them; the agent's CPU while those are idle; then bench-load.sh.
-# It needs 25 GB of disk; keep the machine quiet.
+# isolation audit with 250 and 1 000 of them; the agent's CPU while those are idle.
+# It needs 12 GB of disk; keep the machine quiet.
 #   scripts/bench-databases.sh BIN_DIR    `make bench-databases` builds the programs, and names their folder
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -75,15 +75,13 @@ connect() {
 
 until grep -q 'Press Ctrl-C to stop' "$dir/dev.log"; do pause; done
 echo "Commit $(git describe --always --dirty), $(nproc) cores, PostgreSQL $(cat "$dir"/fleet/vn-1/*/PG_VERSION) with fsync, TLS everywhere"
+# The new tenants' backups and WAL archive would compete for the cores.
+for store in $(reeve backup store ls -o name); do reeve backup store rm "$store" --force >/dev/null; done
 connect
-audit 10
-onboard 200 1
-onboard 90 8
-audit 300
-onboard 700 8
-audit 1000
-idle_agent 1000
-
-kill $fleet && wait $fleet
-rm -rf "$dir"
-scripts/bench-load.sh "$1"
+onboard 220 8
+onboard 40 1
+audit 270
+onboard 710 8
+onboard 40 1
+audit 1020
+idle_agent 1020

@@ -6,50 +6,12 @@
 #   scripts/bench.sh --pgo [OPTIONS] measures the registry of `make release-pgo`, not that of the packages
 #   scripts/bench.sh --part profile  only where the nodes' processor time goes
 #   scripts/bench.sh --plot SUMMARY --to DIR   draws a kept summary, and measures nothing
-#   scripts/bench.sh --write-docs    copies the last full run and profile into docs/performance.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 export CARGO_TARGET_DIR BENCH_PROFILE=release
 results=$CARGO_TARGET_DIR/bench
-docs=docs/performance.md
-
-# Puts a text between two marks of the page: `<!-- NAME: …` and `<!-- end of NAME -->`.
-put() {
-    local name=$1 text=$2
-    {
-        sed -n "1,/^<!-- $name:/p" $docs
-        printf '%s\n' "$text"
-        sed -n "/^<!-- end of $name -->/,\$p" $docs
-    } >"$results/page.md"
-    cat "$results/page.md" >$docs
-}
-
-write_docs() {
-    [ -s "$results/summary.md" ] && [ -s "$results/machine.md" ] || {
-        echo "bench: nothing was measured yet; run scripts/bench.sh first" >&2
-        exit 1
-    }
-    [ -s "$results/plots.md" ] || {
-        echo "bench: nothing was drawn yet; run scripts/bench.sh --plot $results/summary.json --to $results" >&2
-        exit 1
-    }
-    put measured "$(cat "$results/machine.md" && echo && cat "$results/summary.md" && echo && cat "$results/plots.md")"
-    mkdir -p docs/benchmarks
-    rm -f docs/benchmarks/*.svg
-    cp "$results"/*.svg docs/benchmarks/
-    if [ -s "$results/profile.md" ]; then
-        put profiled "$(cat "$results/profile.md")"
-    else
-        echo "bench: there is no profile yet; what the page says of one stays" >&2
-    fi
-}
-
-if [ "${1-}" = --write-docs ]; then
-    write_docs
-    exit 0
-fi
 
 arguments=$*
 if [ "${1-}" = --pgo ]; then

@@ -8,7 +8,7 @@ shift
 lints=(--cap-lints=warn)
 # Tests may unwrap, read files and look at the clock.
 case " $* " in
-*" --test "* | *"/benches/"* | *"/examples/"* | *" benches/"* | *" examples/"* | *" --crate-name build_script_"*)
+*" --test "* | *"/examples/"* | *" examples/"* | *" --crate-name build_script_"*)
     lints+=(-Aclippy::unwrap_used -Aclippy::disallowed_methods -Aclippy::disallowed_types)
     ;;
 esac

@@ -9,5 +9,4 @@ pub mod pairing;
 pub mod plot;
 pub mod process_stats;
 pub mod profile;
-pub mod rest;
 pub mod summary;

@@ -242,7 +242,7 @@ impl Summary {
         table.trim_fmt()
     }
 
-    /// The table as Markdown for docs/performance.md. It leaves out the settings, which can be found in the JSON.
+    /// The table as Markdown. It leaves out the settings, which can be found in the JSON.
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =

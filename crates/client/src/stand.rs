@@ -1,8 +1,8 @@
-//! A `Fleet` that gets its watch events from a test or benchmark, instead of from a registry.
+//! A `Fleet` that gets its watch events from a test, instead of from a registry.
 //!
 //! Its pools connect to the endpoints in those events.
 //!
-//! This module is not part of the API. It is for this crate's benchmarks and tests, and may change at any time.
+//! This module is not part of the API. It is for this crate's tests, and may change at any time.
 
 use std::time::Instant;
 
@@ -15,9 +15,6 @@ use reeve_proto::v1::{
 };
 
 use crate::{Fleet, Limits, watch::Watch};
-
-/// The SQL that resets a session before it is reused.
-pub const RESET: &str = crate::pools::RESET;
 
 /// Feeds watch events to a `Fleet`, as a registry node normally would.
 pub struct Feed(Watch);

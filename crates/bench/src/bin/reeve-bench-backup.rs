@@ -100,7 +100,7 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
         ("restore", restores, "pg_restore -j2 and ANALYZE", loads),
     ] {
         let (ours, peer) = (median(&ours), median(&peer));
-        println!("{megabytes} MB: {what} {ours:.1} s, {program} {peer:.1} s, speed ratio {:.2}", peer / ours);
+        println!("{megabytes} MB: {what} {ours:.1} s, {program} {peer:.1} s, ratio {:.2}", ours / peer);
     }
     let peak = process_stats::peak_resident(agent.pid().context("the agent has stopped")?)?;
     println!("{megabytes} MB: the agent's peak memory so far is {} MiB", peak >> 20);

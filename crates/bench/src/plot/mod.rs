@@ -21,7 +21,7 @@ pub struct Plot {
     pub drawn: Result<String>,
 }
 
-/// Returns all plots, in the order in which docs/performance.md shows them.
+/// Returns all plots, in the order in which they are shown.
 pub fn all(seen: &StoredResults) -> [Plot; 5] {
     let plot = |name, title, chart: fn(&StoredResults) -> Result<Chart>| Plot {
         name,
@@ -49,7 +49,7 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
     ]
 }
 
-/// The Markdown for docs/performance.md that embeds the drawn plots.
+/// The Markdown that embeds the drawn plots.
 pub fn markdown(plots: &[Plot]) -> String {
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok());
     drawn.map(|plot| format!("![{}](benchmarks/{}.svg)\n\n", plot.title, plot.name)).collect()

@@ -50,8 +50,6 @@ pub(crate) use self::credentials::{Acknowledgement, CredentialLease, CredentialT
 use self::eviction::WaitReason;
 use self::gate::Gate;
 use self::lru::{Evictable, EvictedPool, PoolLookup};
-#[cfg(feature = "stand")]
-pub(crate) use self::reset::RESET;
 use self::standby::StandbyTracker;
 use crate::fleet::election::SWITCHING;
 use crate::single_flight::SingleFlight;

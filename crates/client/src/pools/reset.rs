@@ -12,7 +12,7 @@ use crate::trace::debug;
 ///
 /// The `ROLLBACK` is unconditional, because sqlx does not report whether a transaction is open. `BEGIN` comes first,
 /// because PostgreSQL logs a warning for a `ROLLBACK` outside a transaction.
-pub(crate) const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; \
+const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; \
     CLOSE ALL; UNLISTEN *; SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; \
     SELECT quote_ident(name) AS prepared FROM pg_prepared_statements WHERE from_sql";
 

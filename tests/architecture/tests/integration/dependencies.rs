@@ -38,7 +38,7 @@ const CRATES: [(&str, &str); 33] = [
         "domain keys pki storage proto convert audit client schema database import restore bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
-    ("crates/bench", "domain pki storage client load local consensus registry"),
+    ("crates/bench", "domain pki client load local consensus registry"),
     ("tests/architecture", ""),
     ("tests/deploy", ""),
     ("tests/features", ""),

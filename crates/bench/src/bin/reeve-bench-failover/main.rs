@@ -79,11 +79,11 @@ enum Fault {
 const FAULTS: [(Fault, &str, f64); 4] = [
     (Fault::HostLost, "Host lost", 0.2),
     (Fault::HostLostShortLease, "Host lost, 1 s lease", 0.1),
-    (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
-    (Fault::Switchover, "Planned switchover", 0.25),
+    (Fault::PostgresKilled, "PostgreSQL killed", 0.2),
+    (Fault::Switchover, "Planned switchover", 0.2),
 ];
 /// The target for `--grow-to`: adding the tenants may lengthen the median gap by at most this factor.
-const GROWN_AIM: f64 = 1.5;
+const GROWN_AIM: f64 = 1.25;
 /// The target for `--registry-delay-ms`: the delay may lengthen the median gap by at most this factor.
 const DISTANT_AIM: f64 = 2.0;
 

@@ -4,7 +4,6 @@
 //! `pgo_training` each start their own registry.
 
 mod etcd;
-mod key_rotation;
 mod leader_kills;
 mod perf;
 mod pgo_training;
@@ -72,11 +71,6 @@ pub struct Args {
     /// Runs every workload on an instrumented registry.
     #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
     train: bool,
-    /// Measure only the latency of `Resolve` calls during a rotation of the root key.
-    ///
-    /// In this mode, --tenants defaults to 10,000 and --rounds to 2.
-    #[arg(long, conflicts_with_all = ["part", "plot", "out", "train"])]
-    key_rotation: bool,
     /// The etcd binary
     #[arg(long, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
@@ -87,7 +81,7 @@ pub struct Args {
     #[arg(long, default_value = "unknown", value_name = "TEXT")]
     commit: String,
     /// The summary file; the other results go to the same folder
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train", "key_rotation"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train"])]
     out: Option<PathBuf>,
     /// How perf unwinds stacks.
     ///
@@ -163,10 +157,6 @@ async fn run(args: &Args) -> Result<()> {
     }
     let bin_dir = args.bin_dir.as_ref().context("--bin-dir is missing")?;
     let program = bin_dir.join("reeve-registry");
-    if args.key_rotation {
-        let (tenants, rounds) = (args.tenants.unwrap_or(10_000), args.rounds.unwrap_or(2));
-        return key_rotation::run(&program, tenants.max(1), rounds.max(1)).await;
-    }
     if args.train {
         return pgo_training::run(&Plan::of(args, String::new()), &program).await;
     }

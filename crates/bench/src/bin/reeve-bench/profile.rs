@@ -116,7 +116,7 @@ fn circumstances(plan: &Plan) -> String {
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 
-/// The Markdown for docs/performance.md.
+/// The text of `profile.md`.
 fn page(profiles: &[Profile], plan: &Plan, call_graph: &str) -> String {
     let samples: Vec<_> = profiles.iter().map(|p| p.stacks.count().to_string()).collect();
     format!(

@@ -26,8 +26,8 @@ async fn each_tenant_gets_its_own_session_with_ten_times_more_tenants_than_conne
     let seen = crowd.work(&server, CALLS).await?;
     let calls = SIZE.callers * CALLS;
     ensure!(seen.sessions_max <= CONNECTIONS, "{} sessions", seen.sessions_max);
-    ensure!(seen.served.len() + seen.exhausted == calls as u64);
-    ensure!(seen.served.len() > 0);
+    ensure!(seen.served + seen.exhausted == calls as u64);
+    ensure!(seen.served > 0);
     // The budget has room for only `pools_max` pools. Far more tenants were served, so pools must have been evicted.
     let pools_max = CONNECTIONS / 2;
     ensure!(seen.tenants > 2 * pools_max, "{} tenants", seen.tenants);

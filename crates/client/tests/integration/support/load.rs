@@ -3,13 +3,12 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use hdrhistogram::Histogram;
 use reeve_client::{Access, Error, Fleet, Limits, Selector, stand};
 use sqlx::Row;
 use tokio::task::JoinSet;
@@ -27,16 +26,12 @@ pub struct LoadSize {
 
 /// The results of a load run.
 pub struct LoadReport {
-    /// The latency of successful calls in microseconds, from resolving the tenant to the result of one statement.
-    pub served: Histogram<u64>,
+    pub served: u64,
     /// Calls that failed because no connection was available.
     pub exhausted: u64,
-    /// Calls whose pool was evicted before they could use it. Each was retried.
-    pub overtaken: u64,
     pub tenants: usize,
     /// The largest number of sessions that this process had open at the same time.
     pub sessions_max: usize,
-    pub took: Duration,
 }
 
 pub struct LoadGenerator {
@@ -55,17 +50,15 @@ impl LoadGenerator {
 
     /// Runs `calls` calls per caller. The n-th busiest tenant is called 1/n as often as the busiest.
     pub async fn work(&self, server: &Server, calls: usize) -> Result<LoadReport> {
-        let overtaken = Arc::new(AtomicU64::new(0));
-        let began = Instant::now();
         let mut callers = JoinSet::new();
         for caller in 0..self.size.callers {
-            let (fleet, overtaken, size) = (self.fleet.clone(), overtaken.clone(), self.size);
+            let (fleet, size) = (self.fleet.clone(), self.size);
             callers.spawn(async move {
                 let mut chance = 0x9e37_79b9_7f4a_7c15 ^ (caller as u64 + 1);
                 let mut calling = CallerStats::default();
                 for _ in 0..calls {
                     let tenant = draw(size.tenants, &mut chance);
-                    calling.call(&fleet, tenant, size, &overtaken).await?;
+                    calling.call(&fleet, tenant, size).await?;
                 }
                 anyhow::Ok(calling)
             });
@@ -82,7 +75,7 @@ impl LoadGenerator {
         let gathering = async {
             let mut all = CallerStats::default();
             while let Some(one) = callers.join_next().await {
-                all.add(one??)?;
+                all.add(one??);
             }
             over.store(true, Ordering::Relaxed);
             anyhow::Ok(all)
@@ -91,47 +84,28 @@ impl LoadGenerator {
         Ok(LoadReport {
             served: all.served,
             exhausted: all.exhausted,
-            overtaken: overtaken.load(Ordering::Relaxed),
             tenants: all.tenants.len(),
             sessions_max: most,
-            took: began.elapsed(),
         })
     }
 }
 
+#[derive(Default)]
 struct CallerStats {
-    served: Histogram<u64>,
+    served: u64,
     exhausted: u64,
     tenants: std::collections::HashSet<usize>,
 }
 
-impl Default for CallerStats {
-    fn default() -> CallerStats {
-        CallerStats {
-            served: Histogram::new(3).expect("three significant digits are supported"),
-            exhausted: 0,
-            tenants: Default::default(),
-        }
-    }
-}
-
 impl CallerStats {
-    fn add(&mut self, other: CallerStats) -> Result<()> {
-        self.served.add(other.served)?;
+    fn add(&mut self, other: CallerStats) {
+        self.served += other.served;
         self.exhausted += other.exhausted;
         self.tenants.extend(other.tenants);
-        Ok(())
     }
 
-    async fn call(
-        &mut self,
-        fleet: &Fleet,
-        tenant: usize,
-        size: LoadSize,
-        overtaken: &AtomicU64,
-    ) -> Result<()> {
+    async fn call(&mut self, fleet: &Fleet, tenant: usize, size: LoadSize) -> Result<()> {
         let selector = Selector::slug(&slug(tenant))?;
-        let began = Instant::now();
         loop {
             let found = fleet.resolve(&selector).await?;
             let pool = match fleet.pool(&found, Access::Write).await {
@@ -145,10 +119,8 @@ impl CallerStats {
             let row = sqlx::query("SELECT current_database()::text, current_user::text").fetch_one(&pool);
             let row = match row.await {
                 Ok(row) => row,
-                Err(sqlx::Error::PoolClosed) => {
-                    overtaken.fetch_add(1, Ordering::Relaxed);
-                    continue;
-                }
+                // The pool was evicted before this call could use it.
+                Err(sqlx::Error::PoolClosed) => continue,
                 Err(sqlx::Error::PoolTimedOut) => {
                     self.exhausted += 1;
                     return Ok(());
@@ -160,7 +132,7 @@ impl CallerStats {
             ensure!(here == wanted, "{wanted:?} was given a session of {here:?}");
             break;
         }
-        self.served.record(began.elapsed().as_micros() as u64)?;
+        self.served += 1;
         self.tenants.insert(tenant);
         Ok(())
     }

@@ -167,7 +167,9 @@ impl Checker {
 
     async fn work(self, lane: Lane) {
         loop {
-            let next = self.results.lock().begin(lane, now_ms());
+            // While PostgreSQL is down, the check of every database that is due would fail, one after the other.
+            let may_begin = lane == Lane::Urgent || self.host.postmaster().is_ready();
+            let next = may_begin.then(|| self.results.lock().begin(lane, now_ms())).flatten();
             let Some(job) = next else {
                 sleep(IDLE_PAUSE).await;
                 continue;

@@ -2,6 +2,8 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Agent, Fleet, until};
@@ -108,6 +110,31 @@ async fn maintenance_names_a_damaged_table_and_rebuilds_the_indexes_of_a_truncat
     follow(&app, rebuild, &table, 0, &["rebuilt 2 of 2"])?;
     wait_until_intact(&app).await?;
     app.back_up("hue").await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scheduled_checks_wait_while_postgresql_refuses_connections() -> Result<()> {
+    let fleet = small_fleet().agent_settings("[integrity]\nevery = \"10s\"".parse()?).start().await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let agent = fleet.agent(GROUP)?;
+    app.eventually("integrity status hue", |results| results["databases"][0]["state"] == "intact").await?;
+    // A smart shutdown refuses new sessions, and lasts as long as this one is open.
+    let session = app.pool("hue").await?.acquire().await?;
+    let pid = agent.postgres().pid().context("PostgreSQL is down")?;
+    ensure!(Command::new("kill").arg(pid.to_string()).status()?.success());
+    // A check that was running may fail.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let failures = || anyhow::Ok(fs::read_to_string(agent.log())?.matches("check did not finish").count());
+    let before = failures()?;
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    ensure!(agent.postgres().pid() == Some(pid), "the shutdown did not wait");
+    ensure!(failures()? == before);
+
+    drop(session);
+    agent.postgres().kill9()?;
+    until("PostgreSQL", TIMEOUT, async || app.sql("hue", "SELECT 1").await.map(Some)).await?;
     drop(app);
     fleet.shutdown().await
 }

@@ -4,6 +4,8 @@
 //! applied up to that position, and then a snapshot of the copy is taken too. The move continues to apply changes
 //! while both snapshots are hashed.
 
+mod rows;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
@@ -19,14 +21,11 @@ use super::stream::{Limit, NO_LIMIT, Stream};
 use super::switch::Switch;
 use super::{login, tables};
 use crate::backup::contents::definitions;
-use crate::backup::contents::hash::Sum;
-use crate::backup::contents::output::Output;
 use crate::backup::contents::relations::{self, Relation};
 use crate::backup::differences::{self, Differences, key};
 use crate::cdc::value;
 use crate::error::Error;
 use crate::identifiers::literal;
-use crate::progress::Progress;
 
 /// The error code for a copy that differs from its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
@@ -39,11 +38,8 @@ const ROUNDS_MAX: u32 = 5;
 const DEFINITION_TRIES: u32 = 20;
 const DEFINITION_PAUSE: Duration = Duration::from_millis(250);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+const WAIT_FOR_LOCKS: &str = "SET lock_timeout = '5s'";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-/// Whether a table was rewritten after the snapshot. `pg_class` shows the table's file as of the snapshot, while
-/// `pg_relation_filenode` returns its current file.
-const IS_REWRITTEN: &str =
-    "SELECT relfilenode IS DISTINCT FROM pg_relation_filenode(oid) FROM pg_class WHERE oid = $1::bigint::oid";
 
 /// Text replacements for the query that reads the object definitions. They make the query ignore properties that are
 /// expected to differ. A move changes some of these properties and copies others later. The rest depend on the
@@ -100,7 +96,10 @@ pub(super) async fn run<S: Switch>(
             break;
         }
         open_snapshots(monitor, stream, &mut sessions).await?;
-        let hashing = compare_rows(&mut sessions, &mut pairs, &progress, &mut differences);
+        let hashing = async {
+            let helpers = rows::open_helpers(source, target, &mut sessions, pairs.len()).await?;
+            rows::compare(&mut sessions, helpers, &mut pairs, &progress, &mut differences).await
+        };
         rows += monitor.while_applying(stream, NO_LIMIT, hashing).await?;
     }
     let skipped =
@@ -186,7 +185,7 @@ async fn compare_definitions(
         }
         tokio::time::sleep(DEFINITION_PAUSE).await;
     };
-    execute(source, "SET lock_timeout = '5s'").await?;
+    execute(source, WAIT_FOR_LOCKS).await?;
     definitions::compare(&expected, &found, from == to, differences);
     Ok(expected.len())
 }
@@ -264,68 +263,6 @@ async fn open_snapshots<S: Switch>(
     monitor.reporter.wait_for("");
     monitor.catch_up(stream, Limit::Before(position)).await?;
     execute(target, format!("{BEGIN}; SELECT")).await
-}
-
-/// Compares the rows, and ends the snapshots. Tables that the snapshots could not read stay in `pairs`. Returns the
-/// number of rows compared.
-async fn compare_rows(
-    [source, target]: &mut [PgConnection; 2],
-    pairs: &mut Vec<Pair>,
-    progress: &Progress,
-    differences: &mut Differences,
-) -> Result<u64, Error> {
-    let mut rows = 0;
-    for pair in std::mem::take(pairs) {
-        let sums = tokio::try_join!(
-            hash_in_snapshot(source, &pair.source, progress),
-            hash_in_snapshot(target, &pair.target, progress)
-        )?;
-        let (Some(expected), Some(found)) = sums else {
-            pairs.push(pair);
-            continue;
-        };
-        if found.count != expected.count {
-            let what = format!("has {} rows, but the source has {}", found.count, expected.count);
-            differences.add_rows(&pair.source.label(), what);
-        } else if found != expected {
-            differences.add_rows(&pair.source.label(), "has rows that differ from the source's");
-        }
-        rows += expected.count;
-        progress.advance(1);
-    }
-    execute(source, "COMMIT").await?;
-    execute(target, "COMMIT").await?;
-    Ok(rows)
-}
-
-/// Hashes a relation, locking one table at a time. Returns `None` if a lock was not granted. Also returns `None` if a
-/// table was truncated or rewritten after the snapshot, because the snapshot then shows it as empty.
-async fn hash_in_snapshot(
-    session: &mut PgConnection,
-    relation: &Relation,
-    progress: &Progress,
-) -> Result<Option<Sum>, Error> {
-    let mut sum = Sum::default();
-    for (leaf, copy) in relation.copies(&relation.columns, false).into_iter().enumerate() {
-        let lock =
-            format!("SAVEPOINT leaf; LOCK TABLE ONLY {} IN ACCESS SHARE MODE", relation.leaf_names[leaf]);
-        let is_unreadable: bool = match execute(session, lock).await {
-            Err(error) if error.code() == LOCK_NOT_AVAILABLE => true,
-            Err(error) => return Err(error),
-            Ok(()) => {
-                let query = sqlx::query_scalar(IS_REWRITTEN).bind(relation.leaf_oids[leaf]);
-                query.fetch_one(&mut *session).await?
-            }
-        };
-        if !is_unreadable {
-            sum += Output::none(progress).copy(session, &copy).await?;
-        }
-        execute(session, "ROLLBACK TO leaf; RELEASE leaf").await?;
-        if is_unreadable {
-            return Ok(None);
-        }
-    }
-    Ok(Some(sum))
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use reeve_chaos::cluster;
 use reeve_chaos::workloads::bank::{self, Bank};
 use reeve_chaos::workloads::write_sampler::login;
 use reeve_client::v1::operation::State;
-use reeve_client::v1::{CancelOperationRequest, ListOperationsRequest, MoveTenantRequest, Operation, Role};
+use reeve_client::v1::{
+    CancelOperationRequest, ListOperationsRequest, MoveOptions, MoveTenantRequest, Operation, Role,
+};
 use reeve_client::{Limits, request_id};
 use reeve_local::{Agent, Builder, Fleet, tenants, until};
 use tempfile::TempDir;
@@ -232,6 +234,7 @@ impl MovingTenant {
             request_id: request_id(),
             tenant: self.database.clone(),
             to: self.target.to_owned(),
+            options: Some(MoveOptions { allow_major_upgrade: true, ..Default::default() }),
             ..Default::default()
         };
         // Retry, because the registry may not know yet that the target is back from the last fault.

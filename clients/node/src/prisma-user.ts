@@ -27,7 +27,8 @@ export function batchByUser(client: object): boolean {
   });
   for (const loader of ["singleLoader", "batchLoader"]) {
     wrapMethod(options, loader, (load, requests: Request | Request[]) => {
-      const [user, ...others] = new Set([requests].flat().map((request) => users.get(request)));
+      const all = Array.isArray(requests) ? requests : [requests];
+      const [user, ...others] = new Set(all.map((request) => users.get(request)));
       if (user === undefined && !storage.getStore()?.user) return load(requests);
       return storage.run(contextWithUser(others.length === 0 ? user : undefined), load, requests);
     });

@@ -33,8 +33,8 @@ export function tenantOf(requestOrSocket: object): Tenant | undefined {
 /** @internal */
 export function contextOf(holder: unknown): Context | undefined {
   if (typeof holder !== "object" || holder === null) return undefined;
-  const { raw, request, extra } = holder as Wrapper;
-  return contexts.get(holder) ?? contexts.get(raw ?? request ?? extra?.request ?? holder);
+  const wrapper = holder as Wrapper;
+  return contexts.get(holder) ?? contexts.get(wrapper.raw ?? wrapper.request ?? wrapper.extra?.request ?? holder);
 }
 
 /** @internal */

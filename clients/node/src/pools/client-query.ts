@@ -13,7 +13,12 @@ const isCallback = (value: unknown): value is Callback => typeof value === "func
 
 /** `pg` would call back in the context of the socket, which has no tenant. */
 export function bindCallback(value: unknown): unknown {
-  return isCallback(value) ? AsyncResource.bind(value) : value;
+  if (!isCallback(value)) return value;
+  // `AsyncResource.bind` takes several times as long, because it also defines deprecated properties.
+  const resource = new AsyncResource("reeve-query");
+  return function (this: unknown, ...args: [Error]) {
+    resource.runInAsyncScope(value, this, ...args);
+  };
 }
 
 /** Keeps the caller's tenant in callbacks. With an `ownerId`, it refuses to run for another tenant. */

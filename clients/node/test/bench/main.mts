@@ -65,8 +65,8 @@ try {
 
   const rates = { example: [] as number[], fixed: [] as number[] };
   const urls = { example: example.url, fixed: fixed.url };
-  // The first two rounds warm up, and each service goes first in half of the rounds.
-  for (let round = -2; round < rounds; round++) {
+  // The first four rounds warm up, and each service goes first in half of the rounds.
+  for (let round = -4; round < rounds; round++) {
     for (const name of round % 2 ? (["example", "fixed"] as const) : (["fixed", "example"] as const)) {
       const measured = await rate(urls[name]);
       if (round >= 0) rates[name].push(measured);
@@ -74,7 +74,7 @@ try {
   }
   const [ours, theirs] = [median(rates.example), median(rates.fixed)];
   console.log(
-    `requests/s, median of ${rounds} rounds: ${ours.toFixed(0)} with Reeve, ${theirs.toFixed(0)} on a fixed URL, ratio ${(ours / theirs).toFixed(2)}`,
+    `requests/s, median of ${rounds} rounds: ${ours.toFixed(0)} with Reeve, ${theirs.toFixed(0)} on a fixed URL, ratio of times ${(theirs / ours).toFixed(2)}`,
   );
   await fixed.child.stop();
 

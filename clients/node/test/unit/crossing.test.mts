@@ -1,9 +1,9 @@
 // Streams, listeners, transactions and connections that meet a second tenant.
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
-import { type IncomingMessage, request, type ServerResponse } from "node:http";
+import { IncomingMessage, request, type ServerResponse } from "node:http";
 import { createRequire } from "node:module";
-import { type AddressInfo, createServer } from "node:net";
+import { type AddressInfo, createServer, Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { after, test, type TestContext } from "node:test";
 import { setImmediate as tick } from "node:timers/promises";
@@ -174,6 +174,21 @@ test("bound listeners keep their order, run once if asked, and can be removed", 
   emitter.emit("x");
   emitter.emit("x");
   assert.deepEqual([seen, emitter.listenerCount("x")], [["once", "on", "on"], 1]);
+});
+
+test("only bound requests change, also if another library has replaced a method", async (t) => {
+  const reeve = fake(t);
+  const create = () => new IncomingMessage(new Socket());
+  const [plain, traced, other] = [create(), create(), create()];
+  Object.assign(traced, { on: EventEmitter.prototype.on.bind(traced) });
+  bindListeners(plain);
+  bindListeners(traced);
+  const seen: unknown[] = [];
+  for (const message of [plain, traced, other]) {
+    await reeve.runAs("a", () => message.on("x", () => seen.push(who())));
+    await reeve.runAs("b", () => message.emit("x"));
+  }
+  assert.deepEqual(seen, ["a", "a", "b"]);
 });
 
 test("bindTenant keeps a listener's tenant when another emits", async (t) => {

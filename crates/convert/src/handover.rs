@@ -1,10 +1,11 @@
-//! Converts the step inputs and results with which a move hands its tenant's change streams over.
+//! Converts the step inputs and results with which a move hands its tenant's change streams over, and with which
+//! an onboarding starts them.
 
 use reeve_domain::ids::StreamId;
 use reeve_domain::machine::operation::{StepResult, Task};
 use reeve_domain::stream::cdc::handover::{self, Mark};
 use reeve_domain::stream::cdc::status::View;
-use reeve_domain::stream::cdc::{PER_GROUP_MAX, Stream};
+use reeve_domain::stream::cdc::{PER_GROUP_MAX, Stream, first_snapshot};
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, State};
 use reeve_proto::v1;
@@ -23,9 +24,21 @@ pub(super) fn marked(state: &State, operation: &Operation) -> Vec<v1::MovedStrea
     views.iter().filter(|view| task.handover.has_end(view.stream)).map(with_tables).collect()
 }
 
-/// The streams of the tenants that are moving to a group.
+/// The streams whose first snapshot the operation opens.
+pub(super) fn starting(state: &State, operation: &Operation) -> Vec<v1::MovedStream> {
+    first_snapshot::candidates(state, operation).iter().map(with_tables).map(without_source).collect()
+}
+
+/// The streams of the tenants that are being moved to a group, or created on it.
 pub fn arriving(state: &State, group: &Name) -> Vec<v1::MovedStream> {
-    handover::arriving(state, group).into_iter().map(without_tables).collect()
+    let new = first_snapshot::starting(state, group).into_iter().map(without_tables).map(without_source);
+    handover::arriving(state, group).into_iter().map(without_tables).chain(new).collect()
+}
+
+/// The agent creates the slot for the generation after the one that it is sent. A new tenant's stream needs the slot
+/// for its current generation.
+fn without_source(stream: v1::MovedStream) -> v1::MovedStream {
+    v1::MovedStream { generation: stream.generation.saturating_sub(1), ..stream }
 }
 
 fn with_tables(view: &View<'_>) -> v1::MovedStream {

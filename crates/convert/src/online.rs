@@ -352,6 +352,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         Goal::ReceiveChanges => Input::ReceiveChanges(v1::ReceiveChanges {
             database,
             transfer: Some(v1::Transfer { client: operation.actor.clone() }),
+            streams: handover::starting(state, operation),
         }),
         _ => return None,
     })

@@ -38,6 +38,10 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     if goal == Goal::DropDatabase {
         return mark_deletion(state, operation).map(Input::DropDatabase);
     }
+    if goal == Goal::Audit {
+        let streams = handover::starting(state, operation);
+        return (!streams.is_empty()).then_some(Input::Audit(v1::MovedStreams { streams }));
+    }
     let staged = || backup::staged_database(&operation.tenant, &operation.id);
     let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
     Some(match (operation.task.as_deref()?, goal) {

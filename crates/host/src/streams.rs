@@ -1,9 +1,11 @@
 //! State that the change streams share with the replication code and the isolation check.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use sqlx::PgConnection;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -23,4 +25,15 @@ pub struct StreamState {
     pub registered: Mutex<Option<BTreeMap<String, String>>>,
     /// When this agent last dropped a stream's slot.
     pub slot_dropped_at: Mutex<Option<Instant>>,
+    /// The snapshots that new tenants' streams have yet to send, by the name of each stream's slot.
+    pub first_snapshots: Mutex<BTreeMap<String, Arc<FirstSnapshot>>>,
+}
+
+/// An exported snapshot of a tenant's database from before the tenant's first write.
+pub struct FirstSnapshot {
+    pub name: String,
+    /// The transactions that the snapshot lacks commit at or after this LSN.
+    pub lsn: u64,
+    /// Other sessions can import the snapshot while this session's transaction is open.
+    pub exporter: PgConnection,
 }

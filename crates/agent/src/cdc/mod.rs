@@ -17,7 +17,8 @@
 //! After a schema change or an edit of the stream, `outdated` and `resend` send the affected tables again, while the
 //! other tables keep streaming.
 //!
-//! When a tenant moves, `departure` and `arrival` let its streams continue on the target without a gap.
+//! When a tenant moves, `departure` and `arrival` let its streams continue on the target without a gap. `arrival`
+//! also starts the streams of a new tenant before its first write.
 
 pub(crate) mod arrival;
 pub mod continuity;

@@ -38,7 +38,7 @@ pub struct Runner {
     /// Maps each stream's slot name to the stream's database. The isolation check gets a copy of this map, and does
     /// not report the slots in it.
     registered: BTreeMap<String, String>,
-    /// Releases the WAL that is retained for the streams of tenants that are moving here.
+    /// Releases the WAL that is retained for the streams of tenants that are being moved or imported here.
     release: JoinSet<()>,
 }
 
@@ -318,6 +318,7 @@ impl Runner {
     async fn sweep(&mut self, wanted: BTreeMap<String, String>) -> Result<(), Error> {
         let context = self.context.clone();
         let server = context.hosting.server();
+        context.hosting.streams().first_snapshots.lock().retain(|slot, _| wanted.contains_key(slot));
         let mut slots = slots::list(server).await?;
         slots.retain(|slot| !wanted.contains_key(&slot.name));
         let mut tenants = objects::installed(server).await?;

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -19,6 +20,7 @@ use reeve_database::identifiers::{literal, quoted};
 use reeve_database::roles::{DUMP_ROLE, admit_dump_in};
 use reeve_database::server::connect;
 use reeve_database::{Error, Server};
+use reeve_host::streams::FirstSnapshot;
 use serde_json::json;
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::sync::{SemaphorePermit, mpsc};
@@ -54,9 +56,17 @@ const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenod
             (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3]) \
     FROM pg_class WHERE oid = $1::oid";
 
-/// Creates the stream's slot, and queues the whole snapshot. The last batch carries the slot's position.
-pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Result<(), Stop> {
-    let (mut exporter, mut session, mut reader) = begin(stream, &stream.slot, false, batches).await?;
+/// Queues the whole snapshot, whose last batch carries its position. Creates the stream's slot, unless a new tenant's
+/// onboarding has created it and opened the snapshot `first`.
+pub(super) async fn read(
+    stream: &Stream,
+    first: Option<Arc<FirstSnapshot>>,
+    batches: mpsc::Sender<Batch>,
+) -> Result<(), Stop> {
+    let (mut exporter, mut session, mut reader) = match first {
+        Some(first) => begin_first(stream, &first, batches).await?,
+        None => begin(stream, &stream.slot, false, batches).await?,
+    };
     if let Some(timelines) = stream.context.continuity.timelines() {
         let mut admin = stream.server().control(stream.database()).await?;
         let start = stream.start(&mut admin, &mut exporter);
@@ -126,13 +136,37 @@ async fn begin<'a>(
     let mut exporter = Connection::open(server, stream.database()).await?;
     let writers = || blockers(server, "the server's open write transactions to end", None, slot);
     let (lsn, name) = progress.waiting_for(writers, exporter.create_slot(slot, is_temporary)).await?;
+    let (session, reader) = import(stream, (lsn, &name), permit.ok(), batches).await?;
+    Ok((exporter, session, reader))
+}
 
-    let options = server.bulk_options(DUMP_ROLE, stream.database());
+/// Like [`begin`], for a snapshot that is open already. It does not wait for other streams' snapshots, because the
+/// exporter's transaction would time out.
+async fn begin_first<'a>(
+    stream: &'a Stream,
+    first: &FirstSnapshot,
+    batches: mpsc::Sender<Batch>,
+) -> Result<(Connection, PgConnection, Reader<'a>), Error> {
+    let (server, database) = (stream.server(), stream.database());
+    admit_dump_in(server, &mut server.control(database).await?, database).await?;
+    let permit = stream.context.snapshots.try_acquire().ok();
+    let (session, reader) = import(stream, (first.lsn, &first.name), permit, batches).await?;
+    Ok((Connection::open(server, database).await?, session, reader))
+}
+
+/// Returns a session that uses the exported snapshot `name`, and a reader.
+async fn import<'a>(
+    stream: &'a Stream,
+    (lsn, name): (u64, &str),
+    permit: Option<SemaphorePermit<'a>>,
+    batches: mpsc::Sender<Batch>,
+) -> Result<(PgConnection, Reader<'a>), Error> {
+    let options = stream.server().bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
     // Turn `row_security` off, so that a query fails if a row-level security policy would hide rows from it.
     let mut begin = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT {}; SET row_security = off",
-        literal(&name)
+        literal(name)
     );
     for (name, value) in SETTINGS {
         begin += &format!("; SELECT set_config('{name}', '{value}', false)");
@@ -149,9 +183,9 @@ async fn begin<'a>(
         number: 0,
         batch: Batch::default(),
         batches,
-        _permit: permit.ok(),
+        _permit: permit,
     };
-    Ok((exporter, session, reader))
+    Ok((session, reader))
 }
 
 /// Builds a message from the text `what` and a list of the sessions that block either the session `pid` or the

@@ -15,6 +15,7 @@ use reeve_database::cdc::selection::Selection;
 use reeve_database::cdc::slots::{self, STREAMS_MAX};
 use reeve_database::cdc::{RESEND_SUFFIX, Stop, objects};
 use reeve_database::{Error, Server};
+use reeve_host::streams::FirstSnapshot;
 use reeve_proto::v1::{StreamOrder, StreamRules, StreamState};
 use serde_json::json;
 use sqlx::PgConnection;
@@ -39,6 +40,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_secs(1);
 /// How often the stream confirms its WAL position when there are no events to send.
 const IDLE_EVERY: Duration = Duration::from_millis(50);
+const INTERRUPTED: &str = "the snapshot was interrupted";
 
 const TYPES: &str = "SELECT oid::bigint, format_type(CASE typtype WHEN 'd' THEN typbasetype ELSE oid END, NULL) \
     FROM pg_type WHERE typrelid = 0";
@@ -152,7 +154,17 @@ impl Stream {
         let mut has_begun = false;
         loop {
             let began = Instant::now();
-            let Err(stop) = self.attempt(&mut delivery, &mut has_begun).await;
+            let first = self.context.hosting.streams().first_snapshots.lock().remove(&self.slot);
+            let is_first = first.is_some();
+            let Err(mut stop) = self.attempt(&mut delivery, &mut has_begun, first).await;
+            // A later snapshot lacks the rows that the new tenant has deleted since, so the sink must get a gap event.
+            if is_first
+                && self.progress.position() == 0
+                && let Stop::Refused(error) | Stop::Failed(error) = &stop
+            {
+                warn!(%error, "the first snapshot of a new tenant has failed");
+                stop = Stop::Gap(INTERRUPTED.to_owned());
+            }
             let (state, error) = match stop {
                 Stop::Gap(why) => {
                     info!(why, "the stream has a gap, and will send a new snapshot");
@@ -193,13 +205,19 @@ impl Stream {
 
     /// Runs the stream until something stops it. `has_begun` records whether this task has begun a snapshot in the
     /// stream's current generation.
-    async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
+    async fn attempt(
+        &self,
+        delivery: &mut Delivery<'_>,
+        has_begun: &mut bool,
+        first: Option<Arc<FirstSnapshot>>,
+    ) -> Result<Infallible, Stop> {
         let server = self.server();
         // An agent that runs the server itself can restart the server with the settings that streams need.
         let is_configurable = self.context.hosting.own().is_some();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
-            if !is_configurable {
+            // The check counts free slots, and a stream with a first snapshot has taken one already.
+            if !is_configurable && first.is_none() {
                 let refused = |error: Error| match error.is_permanent() {
                     true => Stop::Refused(error),
                     false => Stop::Failed(error),
@@ -217,25 +235,31 @@ impl Stream {
             return Err(Stop::AwaitingRestart);
         }
         if self.progress.position() == 0 {
-            if !*has_begun && slots::list(server).await?.iter().any(|slot| slot.name == self.slot) {
-                return Err(Stop::Gap("the snapshot was interrupted".to_owned()));
+            let has_slot = slots::list(server).await?.iter().any(|slot| slot.name == self.slot);
+            if !*has_begun && has_slot != first.is_some() {
+                return Err(Stop::Gap(INTERRUPTED.to_owned()));
             }
             *has_begun = true;
-            self.send_snapshot(delivery).await?;
+            self.send_snapshot(delivery, first).await?;
         }
         self.follow(delivery).await
     }
 
-    async fn send_snapshot(&self, delivery: &mut Delivery<'_>) -> Result<(), Stop> {
-        let server = self.server();
+    async fn send_snapshot(
+        &self,
+        delivery: &mut Delivery<'_>,
+        first: Option<Arc<FirstSnapshot>>,
+    ) -> Result<(), Stop> {
         self.progress.set(StreamState::Snapshot, None);
-        self.context.drop_slot(&self.slot).await?;
-        if slots::list(server).await?.len() >= STREAMS_MAX {
-            let why = format!("the server has {STREAMS_MAX} streams already; remove one");
-            return Err(Error::retry("STREAMS", why).into());
+        if first.is_none() {
+            self.context.drop_slot(&self.slot).await?;
+            if slots::list(self.server()).await?.len() >= STREAMS_MAX {
+                let why = format!("the server has {STREAMS_MAX} streams already; remove one");
+                return Err(Error::retry("STREAMS", why).into());
+            }
         }
         let (batches, queue) = mpsc::channel(1);
-        delivery.pump(queue, snapshot::read(self, batches)).await?;
+        delivery.pump(queue, snapshot::read(self, first, batches)).await?;
         self.context.news.notify_one();
         Ok(())
     }

@@ -1,10 +1,12 @@
-//! The step `audit`: runs the isolation checks for one tenant and fails on any finding that blocks it.
+//! The step `audit`: runs the isolation checks for one tenant and fails on any finding that blocks it. For a new
+//! tenant, it then opens the first snapshot of the tenant's change streams.
 
 use reeve_database::Error;
 use reeve_database::server::adopted;
 use reeve_domain::machine::frozen_text::{NOT_CHECKED, NOT_SEALED};
 use reeve_domain::tenant::isolation::Rule;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order::Input;
 
 use super::Context;
 use crate::checks::isolation::rules;
@@ -17,7 +19,11 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
         if adopted::is_unsealed(context.hosting.server(), &context.tenant.id).await? {
             proof.lines.push(NOT_SEALED.to_owned());
         }
-        return Ok(Outcome::Done(proof));
+        let outcome = Outcome::Done(proof);
+        return Ok(match context.input {
+            Some(Input::Audit(new)) => context.arrival(&new.streams).open_first_snapshot(outcome).await,
+            _ => outcome,
+        });
     };
     let more = match found.len() {
         1 => String::new(),

@@ -88,7 +88,7 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// The streams of the step's tenant, which is moving to this server.
+    /// The streams of the step's tenant, which is being moved to this server or created on it.
     fn arrival<'s>(&'s self, streams: &'s [MovedStream]) -> Arrival<'s> {
         Arrival { hosting: self.hosting, tenant: &self.tenant.id, streams, progress: self.progress }
     }

@@ -26,7 +26,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::stream::cdc::handover::Handover;
+use crate::stream::cdc::handover::{self, Handover};
 use crate::tenant::{Tenant, adoption};
 use crate::values::Name;
 
@@ -256,6 +256,7 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
 /// first, and then those with the fewest tenants.
 pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Result<Name, Refusal> {
     adoption::check_movable(state, tenant)?;
+    check_streams(state, tenant)?;
     let (to, options) = (order.to.as_ref(), order.options.unwrap_or_default());
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
@@ -288,6 +289,14 @@ pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Re
     obstacles.truncate(3);
     obstacles.insert(0, format!("region {region} has no other group that can take tenant {}", tenant.slug));
     Err(refuse(obstacles.join("; ")))
+}
+
+/// Refuses to move a tenant with a paused stream. A fence pauses streams too, but it has a refusal of its own.
+fn check_streams(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
+    match handover::pause_obstacle(state, tenant) {
+        Some(why) if !state.group(&tenant.placement.group)?.fenced => Err(tenant.wrong_state(&why)),
+        _ => Ok(()),
+    }
 }
 
 /// Like [`check_target`], and also checks that the options allow the move's consequences.
@@ -338,6 +347,7 @@ impl Workflow for Move {
             return Err(tenant
                 .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
         }
+        check_streams(state, tenant)?;
         let options = self.online.as_ref().map(|online| online.options).unwrap_or_default();
         check_move(state, tenant, state.group(&self.to)?, options).map_err(|why| Refusal::field("to", why))
     }
@@ -391,6 +401,14 @@ impl Workflow for Move {
     }
 
     fn next(&self, state: &State, operation: &Operation) -> Next {
+        // An online move waits for a stream that is paused after the start. An offline move cannot wait, because the
+        // tenant's writes are refused.
+        if operation.is_running(Goal::ConfirmFreeze)
+            && let Ok(tenant) = state.tenant(&operation.tenant)
+            && let Some(error) = self.handover.pause_obstacle(state, tenant)
+        {
+            return Next::Fail { code: "STREAM_PAUSED", error };
+        }
         let Some(online) = &self.online else {
             return Next::Advance;
         };

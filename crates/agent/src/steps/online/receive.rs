@@ -17,9 +17,10 @@ use reeve_database::online::{login, position};
 use reeve_database::scram::{quick_verifier, random_password};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
-use reeve_proto::v1::{MoveProgress, SourceClosed, step_report};
+use reeve_proto::v1::{MoveProgress, ReceiveChanges, SourceClosed, step_report};
 use sqlx::Connection;
 use tokio::task::JoinSet;
+use tracing::warn;
 use zeroize::Zeroizing;
 
 use super::admit;
@@ -45,11 +46,12 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let client = order.transfer.as_ref().ok_or_else(|| bad_order("the step's input names no client"))?;
     let connection = transfer::accept(services, context, client).await?;
     let _ = connection.get_ref().0.set_nodelay(true);
-    let received = receive(context, &order.database, Tunnel::new(connection)).await;
+    let received = receive(context, order, Tunnel::new(connection)).await;
     received.map(Outcome::Done).map_err(Error::for_good)
 }
 
-async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> Result<Proof, Error> {
+async fn receive(context: &Context<'_>, order: &ReceiveChanges, mut tunnel: Tunnel) -> Result<Proof, Error> {
+    let database = order.database.as_str();
     let Some(Event::Message(message)) = tunnel.recv().await else {
         return Err(interrupted());
     };
@@ -58,6 +60,10 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
     };
     let password = random_password();
     admit::create_login(context, database, &quick_verifier(&password), u64::from_be_bytes(lsn)).await?;
+    // The step `audit` tries again, and warns if it fails too.
+    if let Err(error) = context.arrival(&order.streams).create_slots(database, None).await {
+        warn!(%error, "cannot create the slots of the new tenant's streams");
+    }
     let answer = Zeroizing::new(format!("{database}\n{}", *password));
     tunnel.send(answer.as_bytes()).await;
     context.progress.note("following the source");

@@ -117,20 +117,6 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Warns before an application that keeps writing switches to a new tenant of `channel`. The operation warns too, but
-/// only after the switch. Prints nothing if the caller may not list the channel's streams.
-pub async fn warn_before_switch(session: &Session, channel: &str) {
-    let all = list(session, "", "").await.unwrap_or_default();
-    let joined: Vec<&v1::Stream> =
-        all.iter().filter(|one| one.tenant_id.is_empty() && one.channel == channel).collect();
-    let what = "will start with a snapshot after the switch, and never send a row that is deleted before it; if the \
-                application deletes rows from an outbox table, stop that from before the switch until \
-                `reeve cdc status` shows streaming";
-    if let Some(warning) = clause(&joined, what) {
-        session.complain(&format!("warning: {warning}"));
-    }
-}
-
 /// Describes a move's effect, with one clause for the streams of each state.
 fn moved(streams: &[&v1::Stream]) -> Vec<String> {
     use v1::StreamState::{AwaitingRestart, Pending, Refused, Stopped, Streaming};

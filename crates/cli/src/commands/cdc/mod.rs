@@ -185,6 +185,24 @@ async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::S
     Ok(listed.await?.streams)
 }
 
+/// Waits while a stream of a new tenant sends its first snapshot, which a migration would interrupt. Does not wait if
+/// the caller may not list the streams.
+pub async fn until_first_snapshots_end(session: &Session, tenant: &str) {
+    use v1::StreamState::{Pending, Snapshot};
+    let is_sending =
+        |stream: &v1::Stream| stream.generation == 1 && matches!(stream.state(), Pending | Snapshot);
+    let mut is_announced = false;
+    while list(session, tenant, "").await.unwrap_or_default().iter().any(is_sending) {
+        if !std::mem::replace(&mut is_announced, true) {
+            session.phase("waiting for a change stream");
+            session.say(&format!(
+                "waiting for the first snapshot of a change stream; see `reeve cdc status {tenant}`"
+            ));
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+    }
+}
+
 async fn remove(session: &Session, id: &str, request_id: String, validate_only: bool) -> Result<(), Failure> {
     let request = session.ask(v1::DeleteStreamRequest { request_id, stream: id.to_owned(), validate_only });
     session.api()?.cdc().delete_stream(request).await?;

@@ -529,6 +529,12 @@ pub(super) const CODES: &[Row] = &[
          again. Or move with `--offline`.",
     ),
     (
+        "STREAM_PAUSED",
+        "A change stream was paused during an offline move, before it had sent all changes. The tenant keeps serving \
+         from its source.",
+        "Resume the stream or the tenant, and move again. Or accept a gap with `reeve cdc resnapshot`.",
+    ),
+    (
         "COPY_DIFFERS",
         "The copy of an online move or import differs from its source. The tenant keeps serving from its \
          source.",

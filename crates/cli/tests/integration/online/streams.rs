@@ -1,4 +1,4 @@
-//! Tests that a change stream loses no event when its tenant moves.
+//! Tests that a change stream loses no event when its tenant is created, imported or moved.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,9 +12,12 @@ use reeve_local::{Fleet, tenants, until};
 use sqlx::AssertSqlSafe;
 use tokio::task::JoinSet;
 
+use super::import::old_server::{DATABASE, OldServer, Running};
 use super::{SOURCE, TARGET, TIMEOUT, expect_group, operation, start_move, two_groups};
 use crate::external::{self, External};
 use crate::migrations::fixture::{Channel, pool};
+
+const OUTBOX: &str = "CREATE TABLE outbox (id bigint PRIMARY KEY);";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_outbox_stream_delivers_every_committed_event_through_ten_moves() -> Result<()> {
@@ -64,6 +67,15 @@ async fn a_sink_that_is_down_delays_the_switch_unless_the_switch_is_forced() -> 
     writer.commits_more().await?;
     outbox.expect_all(&writer.stop().await?).await?;
 
+    for (pause, resume) in
+        [("cdc pause hue", "cdc resume hue"), ("tenant suspend hue --reason test", "tenant resume hue")]
+    {
+        app.expect(pause, 0, &[])?;
+        app.expect(&format!("tenant move hue --to {SOURCE} --offline"), 4, &["reeve cdc resnapshot"])?;
+        app.expect(resume, 0, &[])?;
+    }
+    app.eventually("cdc status hue", |status| status["state"] == "streaming").await?;
+
     outbox.consumer.set(Behaviour::Refuse);
     app.sql("hue", "INSERT INTO outbox VALUES (-1)").await?;
     let id = outbox.start_delayed_move(SOURCE).await?;
@@ -81,6 +93,74 @@ async fn a_sink_that_is_down_delays_the_switch_unless_the_switch_is_forced() -> 
     fleet.shutdown().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_channels_stream_delivers_the_first_events_of_a_new_or_imported_tenant() -> Result<()> {
+    let options = external::Options { own_group: true, replication: true, ..Default::default() };
+    let external = External::start_with(options, Fleet::builder().direct()).await?;
+    let (app, consumer) =
+        (Channel::new(&external.fleet, "app", &[("1_outbox.sql", OUTBOX)]).await?, Consumer::start().await?);
+    let old = OldServer::start("wal_level = logical")?;
+    old.create_customer("")?;
+    old.sql(DATABASE, &format!("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION app; SET ROLE app; {OUTBOX} INSERT INTO outbox VALUES (-1)"))?;
+    // A running stream gives the own group `wal_level = logical`.
+    app.expect("tenant create first --region eu --channel app", 0, &[])?;
+    app.expect(&format!("cdc create --channel app --to {} --region eu", consumer.url()), 0, &[])?;
+    app.eventually("cdc status first", |status| status["state"] == "streaming").await?;
+
+    for (slug, regions) in [("hue", "vn --allow-region eu"), ("kiel", "eu")] {
+        let writer = Writer::start_for(&app, slug);
+        let create = format!("tenant create {slug} --region {regions} --channel app --domain {slug}.example");
+        app.expect(&create, 0, &[])?;
+        expect_first_events(&app, &consumer, slug, writer).await?;
+    }
+
+    app.roll_out(&[("2_note.sql", "ALTER TABLE outbox ADD note text;")], "", 0, &[])?;
+    let writer = Writer::start_for(&app, "acme");
+    let import = format!(
+        "tenant import acme --region eu --channel app --domain acme.example --schema-version 1 --from {} --follow --migrate",
+        old.url()
+    );
+    let output = Running::start(&mut app.admin.command(&import))?.expect(0, &[]).await?;
+    ensure!(!output.contains("never sends"), "{output}");
+    let replica = expect_first_events(&app, &consumer, "acme", writer).await?;
+    let first_row = replica.events.iter().find(|event| event["op"].is_string() && event["after"].is_object());
+    ensure!(first_row.is_some_and(|event| event["op"] == "r" && event["after"]["id"] == -1), "{first_row:?}");
+    app.expect("isolation scan --all", 0, &[])?;
+    drop(app);
+    external.fleet.shutdown().await
+}
+
+/// Checks that the sink gets every event of a writer that started before its tenant existed.
+async fn expect_first_events(
+    app: &Channel<'_>,
+    consumer: &Consumer,
+    slug: &str,
+    writer: Writer,
+) -> Result<Replica> {
+    writer.commits_more().await?;
+    let tenant = app.admin.json(&format!("tenant get {slug}"), 0)?;
+    expect_events(consumer, tenant["id"].as_str().unwrap_or_default(), &writer.stop().await?).await
+}
+
+/// Checks that the sink gets each committed insert in order, and no gap, second snapshot or row of `trail`.
+async fn expect_events(consumer: &Consumer, tenant_id: &str, committed: &[i64]) -> Result<Replica> {
+    let replica = until("every committed event", TIMEOUT, async || {
+        let replica = consumer.replica(tenant_id);
+        let inserts = replica.events.iter().filter(|event| event["op"] == "c");
+        let ids: Vec<i64> = inserts.filter_map(|event| event["after"]["id"].as_i64()).collect();
+        ensure!(ids.is_sorted_by(|earlier, later| earlier < later), "the events are out of order");
+        let missing = committed.iter().find(|id| ids.binary_search(id).is_err());
+        ensure!(missing.is_none(), "event {missing:?} is missing");
+        Ok(Some(replica))
+    })
+    .await?;
+    ensure!(replica.errors.is_empty(), "{:?}", replica.errors.first());
+    ensure!(replica.announced("gap").is_empty() && replica.announced("snapshot_begin").len() == 1);
+    ensure!(replica.events.iter().all(|event| event["generation"] == 1));
+    ensure!(replica.events.iter().all(|event| event["source"]["table"] != "trail"));
+    Ok(replica)
+}
+
 /// The tenant `hue`, with a stream of all tables. The table `trail` has no key, so it is not streamed.
 struct Outbox<'a> {
     app: Channel<'a>,
@@ -90,7 +170,7 @@ struct Outbox<'a> {
 
 impl<'a> Outbox<'a> {
     async fn create(fleet: &'a Fleet) -> Result<Outbox<'a>> {
-        let schema = [("1_outbox.sql", "CREATE TABLE outbox (id bigint PRIMARY KEY);")];
+        let schema = [("1_outbox.sql", OUTBOX)];
         let (app, consumer) = (Channel::new(fleet, "app", &schema).await?, Consumer::start().await?);
         let create = "tenant create hue --region vn --allow-region eu --channel app --domain hue.example";
         app.expect(create, 0, &[])?;
@@ -121,23 +201,8 @@ impl<'a> Outbox<'a> {
         Ok(id)
     }
 
-    /// Checks that the sink gets each committed insert in order, and no gap, second snapshot or row of `trail`.
     async fn expect_all(&self, committed: &[i64]) -> Result<()> {
-        let replica = until("every committed event", TIMEOUT, async || {
-            let replica = self.replica();
-            let inserts = replica.events.iter().filter(|event| event["op"] == "c");
-            let ids: Vec<i64> = inserts.filter_map(|event| event["after"]["id"].as_i64()).collect();
-            ensure!(ids.is_sorted_by(|earlier, later| earlier < later), "the events are out of order");
-            let missing = committed.iter().find(|id| ids.binary_search(id).is_err());
-            ensure!(missing.is_none(), "event {missing:?} is missing");
-            Ok(Some(replica))
-        })
-        .await?;
-        ensure!(replica.errors.is_empty(), "{:?}", replica.errors.first());
-        ensure!(replica.announced("gap").is_empty() && replica.announced("snapshot_begin").len() == 1);
-        ensure!(replica.events.iter().all(|event| event["generation"] == 1));
-        ensure!(replica.events.iter().all(|event| event["source"]["table"] != "trail"));
-        Ok(())
+        expect_events(&self.consumer, &self.tenant_id, committed).await.map(drop)
     }
 }
 
@@ -156,7 +221,16 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes to `hue`, and also to its table `trail`.
     fn start(app: &Channel<'_>) -> Writer {
+        Writer::spawn(app, "hue", "INSERT INTO trail VALUES (1)")
+    }
+
+    fn start_for(app: &Channel<'_>, slug: &'static str) -> Writer {
+        Writer::spawn(app, slug, "")
+    }
+
+    fn spawn(app: &Channel<'_>, slug: &'static str, more: &'static str) -> Writer {
         let mut writer =
             Writer { committed: Arc::default(), is_stopped: Arc::default(), task: JoinSet::new() };
         let service = app.service.clone();
@@ -165,12 +239,10 @@ impl Writer {
             let mut id = 0_i64;
             while !is_stopped.load(Ordering::SeqCst) {
                 id += 1;
-                let write = format!(
-                    "INSERT INTO outbox VALUES ({id}); DELETE FROM outbox WHERE id = {id}; \
-                     INSERT INTO trail VALUES ({id})"
-                );
-                // Writes fail while a move pauses them.
-                if let Ok(pool) = pool(&service, "hue").await
+                let write =
+                    format!("INSERT INTO outbox VALUES ({id}); DELETE FROM outbox WHERE id = {id}; {more}");
+                // Writes fail while a move pauses them, and until the tenant is active.
+                if let Ok(pool) = pool(&service, slug).await
                     && sqlx::raw_sql(AssertSqlSafe(write)).execute(&pool).await.is_ok()
                 {
                     committed.lock().push(id);

@@ -430,7 +430,7 @@ pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
 fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     match operation.steps[operation.cursor].goal {
         Goal::Activate => {
-            let warnings = cdc::start_warnings(state, &operation.tenant, |stream| stream.position.is_none());
+            let warnings = cdc::first_snapshot::activation_warnings(state, operation);
             let step = &mut operation.steps[operation.cursor];
             step.proof.extend(warnings.iter().map(|warning| format!("{WARNING}{warning}")));
             state.set_status(&operation.tenant, at, tenant::Status::Active)

@@ -12,6 +12,7 @@ use crate::machine::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTE
 use crate::machine::state::State;
 use crate::relocation::online::{Options, plan};
 use crate::relocation::{consequences, move_tenant};
+use crate::stream::cdc::handover;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -70,6 +71,9 @@ impl<'a> Rules<'a> {
             None if tenant.dispute.is_some() || tenant.unready.is_some() => "is not healthy".to_owned(),
             None if self.state.is_unsealed(tenant) => "is adopted and not sealed".to_owned(),
             None if guard::is_damaged(self.state, &tenant.id) => "has a damaged database".to_owned(),
+            None if handover::pause_obstacle(self.state, tenant).is_some() => {
+                "has a paused change stream".to_owned()
+            }
             None => return None,
         })
     }

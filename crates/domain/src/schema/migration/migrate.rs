@@ -259,7 +259,9 @@ impl Workflow for Migrate {
 
     /// A change of channel creates the new channel's streams in the same revision as this operation.
     fn warnings(&self, state: &State, operation: &Operation) -> Vec<String> {
-        cdc::start_warnings(state, &operation.tenant, |stream| Some(stream.arrived) == operation.entered)
+        cdc::first_snapshot::warnings(state, &operation.tenant, |stream| {
+            Some(stream.arrived) == operation.entered
+        })
     }
 
     fn repeats_step(&self) -> bool {

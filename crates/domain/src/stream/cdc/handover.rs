@@ -16,9 +16,10 @@ use crate::group::Group;
 use crate::ids::{Stamp, StreamId, TenantId};
 use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::state::State;
+use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The capability that an agent reports if it can hand streams over, and continue them.
+/// The capability that an agent reports if it can hand streams over, continue them, and open a first snapshot.
 pub const CAPABILITY: &str = "cdc_move";
 /// How far the LSNs of events jump in a move. Until the source's agent learns of the switch, it may still send a table
 /// again. The IDs of those events must sort before the IDs of the target's events.
@@ -65,14 +66,14 @@ pub fn candidates<'a>(state: &'a State, operation: &Operation) -> Vec<View<'a>> 
         return Vec::new();
     }
     let mut views = status::views(state, Some(&task.from));
-    // The move waits for a stream that a user has paused. It must not wait for a suspended tenant to be resumed.
-    views.retain(|view| {
-        view.stream.tenant == operation.tenant
-            && view.stream.accepted
-            && view.is_ordered()
-            && status::paused_by(state, view.tenant).is_none()
-    });
+    views.retain(|view| view.stream.tenant == operation.tenant && view.stream.accepted && view.is_ordered());
     views
+}
+
+/// Says why a tenant cannot move, if it has a paused stream. The move would drop the slot that retains the stream's
+/// unsent changes.
+pub(crate) fn pause_obstacle(state: &State, tenant: &Tenant) -> Option<String> {
+    Handover::default().pause_obstacle(state, tenant)
 }
 
 /// The streams for which a move may have created a slot in `group`.
@@ -89,11 +90,14 @@ pub fn arriving<'a>(state: &'a State, group: &Name) -> Vec<&'a Stream> {
     state.cdc.streams.values().filter(is_arriving).collect()
 }
 
-/// Whether all agents of both groups support the handover. A failover may make any of them a primary.
 fn is_supported(state: &State, from: &Name, to: &Name) -> bool {
+    is_supported_by(state, from) && is_supported_by(state, to)
+}
+
+/// Whether all agents of the group have [`CAPABILITY`]. A failover may make any of them the primary.
+pub(super) fn is_supported_by(state: &State, group: &Name) -> bool {
     let is_able = |group: &Group| status::old_agent(group, CAPABILITY).is_none();
-    state.cluster.version >= RELEASE_0_4
-        && [from, to].into_iter().all(|name| state.group(name).is_ok_and(is_able))
+    state.cluster.version >= RELEASE_0_4 && state.group(group).is_ok_and(is_able)
 }
 
 impl Handover {
@@ -115,6 +119,34 @@ impl Handover {
             Goal::SwapDatabase | Goal::FinishCopy => self.starts = marks.to_vec(),
             _ => {}
         }
+    }
+
+    /// Like [`pause_obstacle`], but ignores a stream whose sink has stored all changes of the source.
+    pub(crate) fn pause_obstacle(&self, state: &State, tenant: &Tenant) -> Option<String> {
+        // A stream without a position starts with a snapshot anyway.
+        let is_unsent = |stream: &Stream| {
+            stream.tenant == tenant.id && stream.position.is_some() && self.sent_end(stream).is_none()
+        };
+        if state.cluster.version < RELEASE_0_4 || !state.cdc.streams.values().any(is_unsent) {
+            return None;
+        }
+        let views = status::views(state, Some(&tenant.placement.group));
+        views.iter().filter(|view| is_unsent(view.stream)).find_map(|view| {
+            let (id, Some(Hold::Paused(how))) = (&view.stream.id, &view.hold) else {
+                return None;
+            };
+            Some(format!(
+                "a move would lose the unsent changes of change stream {id}, which is paused ({how}); let it \
+                 continue, or accept a gap with `reeve cdc resnapshot {id}`"
+            ))
+        })
+    }
+
+    /// The end of the stream's changes on the source, if its sink has stored them all.
+    fn sent_end(&self, stream: &Stream) -> Option<&Mark> {
+        let is_sent = |end: &&Mark| find(&self.sent, stream).is_some_and(|sent| sent.lsn >= end.lsn);
+        // A slot can be past the end although the sink lacks its snapshot.
+        find(&self.ends, stream).filter(is_sent).filter(|_| stream.position.is_some())
     }
 
     /// A warning for each stream that would not continue if the tenant switched now.
@@ -182,10 +214,7 @@ impl Handover {
     /// Returns the stream's end on the source and its start on the target, or the reason why it cannot continue. The
     /// reasons are stored in the operation.
     fn check(&self, state: &State, stream: &Stream) -> Result<(&Mark, &Mark), &'static str> {
-        let is_sent = |end: &&Mark| find(&self.sent, stream).is_some_and(|sent| sent.lsn >= end.lsn);
-        // A slot can be past the end although the sink lacks its snapshot.
-        let end = find(&self.ends, stream).filter(is_sent).filter(|_| stream.position.is_some());
-        let end = end.ok_or("its sink had not stored all changes of the source")?;
+        let end = self.sent_end(stream).ok_or("its sink had not stored all changes of the source")?;
         let start = find(&self.starts, stream).ok_or("the target could not create its replication slot")?;
         let edit = state.cdc.definitions.get(&stream.definition).map(|known| known.edits.in_force);
         if edit != Some(end.edit) || edit != Some(start.edit) {

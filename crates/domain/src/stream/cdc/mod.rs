@@ -7,6 +7,7 @@
 
 pub mod command;
 pub mod edit;
+pub mod first_snapshot;
 pub mod handover;
 pub mod last_event;
 pub mod readiness;
@@ -393,27 +394,6 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
             cdc.streams.insert(stream.id.clone(), stream);
         }
     }
-}
-
-/// A warning for each of the tenant's streams that `is_starting` selects. The agent creates a stream's slot only after
-/// the tenant is in service, so the sink gets the earlier writes only as the rows of the snapshot.
-pub(crate) fn start_warnings(
-    state: &State,
-    tenant: &TenantId,
-    is_starting: impl Fn(&Stream) -> bool,
-) -> Vec<String> {
-    if state.cluster.version < version::RELEASE_0_4 {
-        return Vec::new();
-    }
-    let warning = |stream: &Stream| {
-        let id = &stream.id;
-        format!(
-            "change stream {id} starts with a snapshot, and never sends a row that is deleted before it; write to an \
-             outbox table only once `reeve cdc status {id}` shows streaming"
-        )
-    };
-    let streams = state.cdc.streams.values();
-    streams.filter(|stream| stream.tenant == *tenant && is_starting(stream)).map(warning).collect()
 }
 
 /// Marks a tenant as a clone, so that it gets no stream from its channel.

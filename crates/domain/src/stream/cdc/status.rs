@@ -52,6 +52,8 @@ pub struct View<'a> {
     is_silent: bool,
     /// Reeve can change the server's settings and restart it.
     can_restart: bool,
+    /// The group has too many streams that arrived before this one.
+    is_over_limit: bool,
 }
 
 /// The current status of a stream.
@@ -116,6 +118,7 @@ pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
             hold: None,
             is_silent: state.is_on_silent_group(tenant),
             can_restart: !features::lacks(state, &tenant.placement.group, Feature::Settings),
+            is_over_limit: false,
         })
     };
     let mut views: Vec<View<'a>> = state.cdc.streams.values().filter_map(view).collect();
@@ -125,17 +128,15 @@ pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
         let group: &'a Group = view.group;
         let count = counts.entry(&group.name).or_default();
         *count += 1;
-        view.hold = hold(state, view, *count > PER_GROUP_MAX);
+        view.is_over_limit = *count > PER_GROUP_MAX;
+        view.hold = if view.tenant.has_database() { hold(state, view) } else { Some(Hold::NoDatabase) };
     }
     views.sort_by(|a, b| a.stream.id.cmp(&b.stream.id));
     views
 }
 
-fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
+fn hold(state: &State, view: &View<'_>) -> Option<Hold> {
     let sink = &view.definition.spec.sink;
-    if !view.tenant.has_database() {
-        return Some(Hold::NoDatabase);
-    }
     if let Err(why) = check_region(view.tenant, sink).and_then(|()| check_host(state, sink)) {
         return Some(Hold::Stopped(why));
     }
@@ -147,7 +148,7 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
     if let Some(old) = primary.filter(|member| !member.facts.steps.contains(capability)) {
         return Some(Hold::Stopped(format!("agent {} cannot run this stream; upgrade it", old.name)));
     }
-    if is_over_limit {
+    if view.is_over_limit {
         return Some(Hold::Stopped(group_is_full(&view.group.name)));
     }
     let by_user = match (view.definition.paused, view.stream.paused) {
@@ -219,6 +220,11 @@ impl View<'_> {
     /// Whether the registry includes this stream in the list that it sends to the primary's agent.
     pub fn is_ordered(&self) -> bool {
         matches!(self.hold, None | Some(Hold::Paused(_)))
+    }
+
+    /// Whether nothing but a missing database holds the stream.
+    pub(super) fn sends_once_active(&self, state: &State) -> bool {
+        hold(state, self).is_none()
     }
 
     /// Whether the stream should be sending but is not. A stream that a user has paused never counts as down, whatever

@@ -533,6 +533,16 @@ fn a_tenant_that_enters_service_before_its_stream_has_started_gets_a_warning() {
     assert_eq!(world.finish(&operation), End::Done);
     world.start_undelete(1, 6).unwrap();
     assert!(is_warned(&mut world, 6));
+
+    // These agents open the snapshot before the activation, unless the stream is paused.
+    announce_steps(&mut world, &[cdc::CAPABILITY, cdc::handover::CAPABILITY]);
+    world.create(7, "can-tho", "vn", None);
+    let onboarding = world.op(&OperationId::from_random(7));
+    assert_eq!(cdc::first_snapshot::candidates(&world.state, onboarding).len(), 1);
+    assert!(!is_warned(&mut world, 7));
+    done(&mut world, manage(&id(1), None, Action::Pause));
+    world.create(8, "da-lat", "vn", None);
+    assert!(is_warned(&mut world, 8));
 }
 
 #[test]

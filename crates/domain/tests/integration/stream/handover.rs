@@ -7,7 +7,7 @@ use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::handover::{self, Mark};
 use reeve_domain::stream::cdc::report::News;
 use reeve_domain::stream::cdc::{self, Stream};
-use reeve_domain::{Command, OperationId};
+use reeve_domain::{Command, OperationId, Refusal};
 
 use super::cdc::{
     allow_loopback, announce_steps, at, create, done, id, manage, news, own, streams_of, world,
@@ -35,13 +35,20 @@ fn streaming() -> TestCluster {
     world
 }
 
+fn suspend() -> Command {
+    Command::SuspendTenant { tenant: tenant(1), etag: String::new() }
+}
+
 fn start(world: &mut TestCluster, to: &str, offline: bool) -> OperationId {
-    let started = world.start(|operation| {
+    try_start(world, to, offline).unwrap()
+}
+
+fn try_start(world: &mut TestCluster, to: &str, offline: bool) -> Result<OperationId, Refusal> {
+    world.start(|operation| {
         let mut order = order(operation, Options { offline, ..Options::default() });
         order.to = Some(name(to));
         backup::Command::Move(order)
-    });
-    started.unwrap()
+    })
 }
 
 fn report(world: &mut TestCluster, operation: &OperationId, goal: Goal, mark: Option<Mark>) {
@@ -112,14 +119,12 @@ fn an_offline_move_has_a_gap_and_a_warning_unless_both_agents_prove_the_handover
 #[test]
 fn a_moves_warning_names_the_state_of_a_stream_that_was_not_streaming() {
     let of_own = |action| manage(&id(1), Some(1), action);
-    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
     for (commands, expected) in [
         (vec![of_own(Action::Delete), create(own(1))], "was not running: it was refused, or had not started"),
         (vec![allow_loopback(false)], "was not running: "),
         (vec![of_own(Action::Resnapshot)], "had not sent its snapshot"),
         (vec![of_own(Action::Resnapshot), of_own(Action::Pause)], "is paused: `reeve cdc resume"),
-        (vec![of_own(Action::Pause)], "is paused, and has a gap: `reeve cdc resume"),
-        (vec![suspend], "is paused, and has a gap: the tenant is suspended"),
+        (vec![of_own(Action::Resnapshot), suspend()], "is paused: the tenant is suspended"),
     ] {
         let mut world = streaming();
         for command in commands {
@@ -128,6 +133,35 @@ fn a_moves_warning_names_the_state_of_a_stream_that_was_not_streaming() {
         let operation = start(&mut world, "vn-2", true);
         let (_, warnings) = finish(&mut world, &operation);
         assert!(warnings.contains(expected) && !warnings.contains("had not stored"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_tenant_with_a_paused_stream_does_not_move() {
+    for (pause, cause) in
+        [(manage(&id(1), Some(1), Action::Pause), "cdc resume"), (suspend(), "is suspended")]
+    {
+        let mut world = streaming();
+        done(&mut world, pause);
+        for offline in [true, false] {
+            let refusal = try_start(&mut world, "vn-2", offline).unwrap_err().to_string();
+            assert!(refusal.contains(cause) && refusal.contains("reeve cdc resnapshot"), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn an_offline_move_is_undone_if_a_stream_is_paused_before_it_has_sent_everything() {
+    for (sent, expected) in [(END - 1, Status::Undone), (END, Status::Done)] {
+        let mut world = streaming();
+        let operation = start(&mut world, "vn-2", true);
+        report(&mut world, &operation, Goal::FreezeWrites, Some(mark(1, END)));
+        done(&mut world, manage(&id(1), Some(1), Action::Pause));
+        report(&mut world, &operation, Goal::SwapDatabase, Some(mark(1, START)));
+        report(&mut world, &operation, Goal::ConfirmFreeze, Some(mark(1, sent)));
+        assert_eq!(world.finish(&operation), expected);
+        assert_eq!(world.op(&operation).reason == "STREAM_PAUSED", expected == Status::Undone);
+        assert_eq!(streams_of(&world, 1)[0].event_generation(), 1);
     }
 }
 

@@ -5,6 +5,7 @@ use reeve_client::v1;
 
 use crate::args::scheduling::SchedulingArgs;
 use crate::commands::backup::summary_of;
+use crate::commands::cdc;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
@@ -56,6 +57,12 @@ async fn migrate(slug: &str, session: &Session) -> Result<(), Failure> {
     let planned = send(true).await?;
     if planned.to_version <= planned.from_version {
         return Ok(());
+    }
+    tokio::select! {
+        () = cdc::until_first_snapshots_end(session, slug) => {}
+        _ = tokio::signal::ctrl_c() => {
+            return Err(Failure::new(Exit::Interrupted, "stopped waiting for a change stream", "interrupted"));
+        }
     }
     session.phase("migrating");
     until_done(send(false).await?.operation, session).await

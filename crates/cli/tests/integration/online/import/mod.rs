@@ -2,7 +2,7 @@
 
 mod faults;
 mod many;
-mod old_server;
+pub(super) mod old_server;
 mod sources;
 
 use std::process::Command;

@@ -70,7 +70,6 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     signals.or(check_order(import, version, session)).await?;
     signals.or(import.create.choose_channel(session)).await?;
     let channel = import.channel(session).await;
-    Box::pin(crate::commands::cdc::effects::warn_before_switch(session, import.create.channel())).await;
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;
     let FollowArgs { switching, max_retained_wal, .. } = import.following;

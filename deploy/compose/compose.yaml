@@ -9,7 +9,7 @@ x-reeve: &reeve
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  stop_grace_period: 90s
+  stop_grace_period: 10m
 
 # The backup store starts before the containers that use it, and stops after them.
 x-store: &store

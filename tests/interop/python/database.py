@@ -12,12 +12,14 @@ def resolve(resolver, domain):
 def connect(resolver, tenant, instance):
     asked = {"tenant_id": tenant.tenant_id, "version": tenant.credential_version, "instance": instance}
     given = resolver.GetCredential(wire.GetCredentialRequest(**asked))
-    if hashlib.sha256(ssl.PEM_cert_to_DER_cert(tenant.server_ca_pem)).digest() != given.server_ca_sha256:
+    first = tenant.server_ca_pem.partition(ssl.PEM_FOOTER)[0] + ssl.PEM_FOOTER
+    if hashlib.sha256(ssl.PEM_cert_to_DER_cert(first)).digest() != given.server_ca_sha256:
         raise ssl.SSLCertVerificationError("the database servers' CA is not the one named with the credential")
     with tempfile.NamedTemporaryFile("w") as root:
         print(tenant.server_ca_pem, file=root, flush=True)
         place = {"host": tenant.write.host, "port": tenant.write.port, "dbname": tenant.database}
-        verified = {"sslmode": "verify-full", "sslrootcert": root.name, "application_name": instance}
+        mode = "verify-ca" if tenant.server_ca_pem.endswith("Verify: ca\n") else "verify-full"
+        verified = {"sslmode": mode, "sslrootcert": root.name, "application_name": instance}
         return psycopg.connect(user=given.role, password=given.password, **place, **verified)
 
 

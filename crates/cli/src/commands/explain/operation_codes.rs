@@ -78,8 +78,8 @@ pub(super) const CODES: &[Row] = &[
     (
         "IMPORT_INTERRUPTED",
         "`reeve tenant import --follow` failed, was stopped or lost its connection before the switch.",
-        "The command's output gives the cause. Run the command again. If the command was killed after it announced that it was closing the \
-         source, first run the SQL statement that it printed.",
+        "The command's output gives the cause. Run the command again. If it was killed after it had closed the \
+         source, the repeated command reopens the source.",
     ),
     (
         "WRITTEN_DURING_MOVE",
@@ -194,7 +194,7 @@ pub(super) const CODES: &[Row] = &[
     (
         "BACKUP_DAMAGED",
         "An object of the backup is missing or was changed. Nothing was restored from it.",
-        "Put the object back from a copy and run `reeve backup verify TENANT --backup ID`, or use another \
+        "Put the object back from a copy and run `reeve backup verify TENANT ID`, or use another \
          backup. Take a new backup with `reeve backup create TENANT`.",
     ),
     (

@@ -2,18 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_database::schema::{Channel, templates};
 use reeve_domain::schema::migration::trial;
-use reeve_proto::v1::{GetSchemaChunksRequest, GetSchemaRequest, SchemaChannel, SchemaFile, SchemaMigration};
+use reeve_proto::paging;
+use reeve_proto::v1::{
+    GetSchemaChunksRequest, GetSchemaRequest, ListSchemasRequest, SchemaChannel, SchemaFile, SchemaMigration,
+};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::squash::Baseline;
 use reeve_schema::{File, Grants, Kind, Layout, Migration, Setup, WithoutPolicies, chunks};
+use tokio::time::{Instant, timeout};
+use tracing::debug;
 
 const HASHES_PER_REQUEST: usize = 1_000;
+const NEWEST_EVERY: Duration = Duration::from_secs(30);
 
 /// Compressed pieces of files, by hash.
 type Chunks = HashMap<Vec<u8>, Vec<u8>>;
@@ -24,6 +31,8 @@ pub struct PushedChannels {
     /// Each channel has its own lock, so that concurrent requests for a channel share one download.
     cache: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Cached>>>>,
     newest: Mutex<HashMap<String, u32>>,
+    /// When the registry was last asked for `newest`.
+    newest_asked: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -37,7 +46,12 @@ struct Cached {
 impl PushedChannels {
     /// Creates an empty cache. Channels are fetched on first use.
     pub fn new(api: Api) -> PushedChannels {
-        PushedChannels { api, cache: Mutex::default(), newest: Mutex::default() }
+        PushedChannels {
+            api,
+            cache: Mutex::default(),
+            newest: Mutex::default(),
+            newest_asked: Mutex::default(),
+        }
     }
 
     /// Returns the channel as it was pushed at `revision`. If that revision is not cached, the channel is fetched from
@@ -46,7 +60,6 @@ impl PushedChannels {
         // Each trial run of pushed migrations has its own temporary channel. Evict all trial channels except `name`.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
         self.cache.lock().retain(|other, _| is_kept(other));
-        self.newest.lock().retain(|other, _| is_kept(other));
         let entry = self.cache.lock().entry(name.to_owned()).or_default().clone();
         let mut cached = entry.lock().await;
         if let Some(channel) = cached.channel.as_ref().filter(|_| cached.revision == revision) {
@@ -60,12 +73,31 @@ impl PushedChannels {
         let (channel, chunks) = parsing.await.map_err(unavailable)?;
         let channel = Arc::new(channel?);
         *cached = Cached { revision, channel: Some(channel.clone()), chunks };
-        let newest = channel.versions.len() as u32;
-        self.newest.lock().insert(name.to_owned(), newest);
         Ok(channel)
     }
 
-    /// The newest version of each channel when it was last fetched.
+    /// Asks the registry for each channel's newest version, unless it was asked within [`NEWEST_EVERY`].
+    pub async fn refresh_newest_versions(&self) {
+        {
+            let mut asked = self.newest_asked.lock();
+            if asked.is_some_and(|at| at.elapsed() < NEWEST_EVERY) {
+                return;
+            }
+            *asked = Some(Instant::now());
+        }
+        let listing = paging::all(|page_token| async move {
+            self.api.schemas().list_schemas(ListSchemasRequest { page_token, ..Default::default() }).await
+        });
+        match timeout(NEWEST_EVERY, listing).await {
+            Ok(Ok(listed)) => {
+                let pushed = listed.schemas.into_iter().filter(|channel| channel.pushed);
+                *self.newest.lock() = pushed.map(|channel| (channel.name, channel.newest_version)).collect();
+            }
+            failed => debug!(error = ?failed.map(Result::err), "cannot list the schema channels"),
+        }
+    }
+
+    /// The newest version of each channel, as of the last [`PushedChannels::refresh_newest_versions`].
     pub fn newest_versions(&self) -> HashMap<String, u32> {
         self.newest.lock().clone()
     }

@@ -66,6 +66,7 @@ pub async fn serve(
                 metrics.streams.show(&streams.borrow());
                 metrics.integrity.show(&integrity.report());
                 if let Some(checker) = &checker {
+                    hosting.tasks().spawn_job(tenant_metrics::refresh_newest_versions(hosted.clone()));
                     let facts = TenantFactsSource::open(&hosted);
                     // Health checks measure sizes only once an hour, so export those of the usage sample.
                     let (mut results, sample) = (checker.results(), usage.borrow().clone());

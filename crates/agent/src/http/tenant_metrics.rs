@@ -1,6 +1,7 @@
 //! Per-tenant metrics, labelled by tenant id. Only a limited number of tenants get series.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, SystemTime};
 
@@ -127,6 +128,14 @@ impl TenantFacts {
             credential_age: Duration::from_millis(now.millis_since(summary.credential_published)),
             schema_behind: wanted.map(|wanted| wanted.saturating_sub(summary.schema.applied)),
         }
+    }
+}
+
+/// Updates the channels' newest versions for later scrapes. A scrape does not wait for this, because the registry may
+/// be down.
+pub(super) async fn refresh_newest_versions(hosted: Arc<HostedTenants>) {
+    if let Some(pushed) = &hosted.executor.pushed {
+        pushed.refresh_newest_versions().await;
     }
 }
 

@@ -24,7 +24,10 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
         wait("the first scrapes", || query_has_data(stack, "reeve_tenant_up", began))?;
         wait_replicated(stack)?;
         stack.reeve("group switchover db")?;
-        wait_replicated(stack)?;
+        // The new primary's agent has run no migration, and must still know the channel's newest version.
+        let primary = wait_replicated(stack)?;
+        let behind = format!("reeve_tenant_schema_behind{{instance=~\"{primary}.*\"}}");
+        wait("the new primary's schema lag", || query_has_data(stack, &behind, began))?;
         let expected = ["RegistryNodeDown", "GroupWithoutPrimary", "BackupOverdue"];
         wait_firing(stack, &expected, false)?;
 

@@ -62,6 +62,12 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         if node.authority.ring().ring() != ring {
             continue;
         }
+        // If the nodes share that file, another node can remove it before this node has switched to the new ring.
+        if matches!(result, Ok(Err(Error::Read { .. } | Error::NoKey(_))))
+            && is_changing(&node.consensus.published().state, ring.as_deref())
+        {
+            continue;
+        }
         let error = match result {
             Ok(result) => result.err().map(|error| error_chain(&error)).unwrap_or_default(),
             // Leave out the panic's message, because it may quote a credential.
@@ -82,6 +88,12 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
             }
         }
     }
+}
+
+/// Whether another ring is replacing `ring`, which this node uses.
+fn is_changing(state: &State, ring: Option<&Ring>) -> bool {
+    let named = state.keys.ring.as_ref().map(|named| named.generation);
+    state.keys.pending.is_some() || named != ring.map(|ring| ring.generation)
 }
 
 /// Loads the keys from the key file and the provider, as a starting node does.

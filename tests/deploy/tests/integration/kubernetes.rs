@@ -16,6 +16,14 @@ use crate::fixture::{list, replicated, repo, run, strings, text, three_voters, t
 
 const ADMIN: &str = "reeve-admin-0";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Keeps libfaketime from wrapping `select`. The wrapper stops shifting the time until it returns, and PostgreSQL 15
+/// starts processes from signal handlers that interrupt `select`. Those processes would see the real time, and reject
+/// new certificates as not yet valid.
+const PLAIN_SELECT: &str = "int __select(int, void *, void *, void *, void *);
+int select(int count, void *read, void *write, void *errors, void *timeout) {
+    return __select(count, read, write, errors, timeout);
+}
+";
 
 /// The Kubernetes objects that `kustomize build` prints for this folder.
 pub fn build(kustomize: &Path, folder: &str) -> Result<Vec<Value>> {
@@ -67,11 +75,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
 
         // Simulate a power cut of eight days. The certificates of nodes, agents and services expire during that time.
         names.iter().for_each(|name| pods.kill(name));
-        let faketime = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]))?;
-        for pod in pods.defined.values_mut() {
-            pod.env.push(format!("LD_PRELOAD={faketime}"));
-            pod.env.extend(["FAKETIME=+8d", "FAKETIME_DONT_FAKE_MONOTONIC=1"].map(str::to_owned));
-        }
+        shift_clocks(&mut pods, "+8d")?;
         names.iter().try_for_each(|name| pods.start(name))?;
         wait_healthy(&pods)?;
         pods.check_row()?;
@@ -99,6 +103,20 @@ fn wait_healthy(pods: &Containers<'_>) -> Result<String> {
     pods.wait_ready()?;
     wait("three voters", || three_voters(&pods.reeve("cluster status")?))?;
     wait("two standbys", || replicated(&pods.reeve("group get reeve-db")?))
+}
+
+/// Shifts the wall clock of every pod from its next start.
+fn shift_clocks(pods: &mut Containers<'_>, offset: &str) -> Result<()> {
+    let faketime = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]))?;
+    let folder = pods.volume("clock")?;
+    fs::write(folder.join("select.c"), PLAIN_SELECT)?;
+    run(Command::new("cc").args(["-shared", "-fPIC", "-o", "select.so", "select.c"]).current_dir(&folder))?;
+    for pod in pods.defined.values_mut() {
+        pod.options.extend(bind(&folder, "/opt/clock", true));
+        pod.env.push(format!("LD_PRELOAD=/opt/clock/select.so:{faketime}"));
+        pod.env.extend([format!("FAKETIME={offset}"), "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned()]);
+    }
+    Ok(())
 }
 
 fn replace_with_empty_volume(pods: &mut Containers<'_>, name: &str) -> Result<()> {

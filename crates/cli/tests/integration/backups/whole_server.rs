@@ -42,9 +42,11 @@ async fn a_lost_server_is_restored_to_a_point_in_time() -> Result<()> {
     let time = app.now().await?;
     app.sql("hue", "DELETE FROM patient WHERE id > 7").await?;
     let (later, wiped) = (app.now().await?, app.digest("hue").await?);
+    // End the segment, so that replay has a commit to stop at when the next segment is missing.
+    let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
+    app.as_superuser("postgres", switch).await?;
     app.expect("secret rotate vinh --leaked", 0, &[])?;
     app.expect("tenant delete gone --no-backup --confirm gone", 0, &[])?;
-    let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
     let before_last = app.as_superuser("postgres", switch).await?;
     app.wait_archived(&before_last).await?;
     app.onboard_movable("late").await?;

@@ -255,6 +255,8 @@ impl Monitor {
     /// Reads the facts that rarely change: the capabilities, the major version, the names of adopted databases, and the
     /// server's identity. Fails if the account may not alter Reeve's roles.
     async fn measure(&mut self) -> Result<(), Error> {
+        // A pooled session may still be connected to the server that the host name pointed to before.
+        self.server.close_idle_sessions();
         self.seen.major = self.server.remeasure().await?;
         self.is_claimed = shared::has_claim(&self.server).await?;
         self.server.load_adopted().await?;

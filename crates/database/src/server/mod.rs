@@ -77,6 +77,8 @@ pub struct Server {
     /// Set on a shared server, except in a read-only handle from [`Server::observer`].
     fence: Option<Arc<Fence>>,
     admin_pool: Arc<AdminPool>,
+    /// The pool of [`Server::observer`]. In a handle without a fence, it is the same as `admin_pool`.
+    observer_pool: Arc<AdminPool>,
     reserved: Arc<Mutex<Option<PgConnection>>>,
     names: Names,
     adopted: AdoptedNames,
@@ -96,12 +98,14 @@ impl Server {
     }
 
     fn with_facts(connector: Connector, facts: Facts) -> Server {
+        let admin_pool = Arc::new(AdminPool::empty());
         Server {
             connectors: Arc::new(Connectors(connector, OnceLock::new())),
             facts: Arc::new(Mutex::new(facts)),
             sharing: None,
             fence: None,
-            admin_pool: Arc::new(AdminPool::empty()),
+            observer_pool: admin_pool.clone(),
+            admin_pool,
             reserved: Arc::default(),
             names: Names::default(),
             adopted: AdoptedNames::default(),

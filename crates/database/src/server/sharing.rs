@@ -58,7 +58,6 @@ pub(crate) struct Sharing {
     canary: String,
     /// The passwords of dump logins are derived from this key, so that no password has to be stored.
     secret: hmac::Key,
-    observer_pool: Arc<AdminPool>,
 }
 
 impl Sharing {
@@ -84,12 +83,12 @@ impl Server {
             owner: named(OWNER),
             canary: named(CANARY),
             secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
-            observer_pool: Arc::new(AdminPool::with_room_for(1)),
         };
         Server {
             sharing: Some(Arc::new(sharing)),
             fence: Some(Arc::new(Fence::default())),
             admin_pool: Arc::new(AdminPool::with_room_for(IDLE_MAX)),
+            observer_pool: Arc::new(AdminPool::with_room_for(1)),
             ..self.clone()
         }
     }
@@ -97,8 +96,7 @@ impl Server {
     /// A handle for reading only. It works even if this agent does not hold the group's advisory lock, and its
     /// sessions stay open when another agent takes over the server.
     pub fn observer(&self) -> Server {
-        let pool = self.sharing().map(|sharing| &sharing.observer_pool);
-        Server { fence: None, admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)), ..self.clone() }
+        Server { fence: None, admin_pool: self.observer_pool.clone(), ..self.clone() }
     }
 
     pub fn is_shared(&self) -> bool {

@@ -96,6 +96,20 @@ async fn foreign_objects_are_never_changed(postgres: &Postgres) {
 }
 
 #[tokio::test]
+async fn a_handle_to_a_copy_shares_no_session_with_the_original() {
+    let (first, second) =
+        tokio::join!(Postgres::start(Account::Ordinary), Postgres::start(Account::Ordinary));
+    let address = second.server.connector();
+    let copy = first.server.copy_at(address.transport.clone(), address.port);
+    for server in [&first.server, &copy, &first.server] {
+        for handle in [server, &server.observer()] {
+            let port: i32 = sqlx::query_scalar("SELECT inet_server_port()").fetch_one(handle).await.unwrap();
+            assert_eq!(port, i32::from(server.connector().port));
+        }
+    }
+}
+
+#[tokio::test]
 async fn clusters_share_a_server_with_the_same_or_different_accounts() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (first, tenant) = (&postgres.server, postgres.tenant_with_patient().await);

@@ -213,6 +213,35 @@ async fn the_pool_refuses_a_standby_and_leaves_the_former_primary_at_the_same_ad
     fleet.shutdown().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_the_groups_objects_is_refused_while_the_former_one_still_runs() -> Result<()> {
+    let provider = Provider::start(provider::Options { replica: true, ..Default::default() }).await?;
+    // The replica has the same account and system identifier, but stops following before the group exists.
+    let other = provider.replica().context("no replica")?;
+    wait_replayed(&provider).await?;
+    other.ask("postgres", "SELECT pg_promote()").await?;
+    let name = Name::of(&provider).await?;
+    let fleet = name.fleet(Fleet::builder(), provider.address()).await?;
+    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
+    app.onboard(REGION, &["hue"]).await?;
+
+    name.point_to(other.port());
+    let problem = async || anyhow::Ok(fleet.group(GROUP).await?.external.context("not external")?.problem);
+    until("the agent to refuse the server", TIMEOUT, async || {
+        Ok(problem().await?.contains("none of this group's objects").then_some(()))
+    })
+    .await?;
+    let created = other.ask("postgres", "SELECT count(*) FROM pg_roles WHERE rolname ~ '^(ctl|t)_'").await?;
+    ensure!(created == "0", "{created} roles were created on the other server");
+
+    name.point_to(provider.postgres().port());
+    until("the agent to accept the server", TIMEOUT, async || Ok(problem().await?.is_empty().then_some(())))
+        .await?;
+    app.expect("secret rotate hue", 0, &[])?;
+    drop(app);
+    fleet.shutdown().await
+}
+
 async fn wait_replayed(provider: &Provider) -> Result<()> {
     let replica = provider.replica().context("no replica")?;
     let written = provider.sql("postgres", "SELECT pg_current_wal_flush_lsn()").await?;

@@ -10,7 +10,7 @@ use reeve_client::grpc::Api;
 use reeve_client::v1::{Role, WhoAmIRequest};
 use reeve_client::{Credentials, IdentityFiles, KeyRequest, Selector, join};
 use reeve_domain::cluster::version::{RELEASE_0_1, Versions};
-use reeve_local::{Fleet, until};
+use reeve_local::{Fleet, http, until};
 use reeve_pki::{JoinToken, bundle};
 use serde_json::Value;
 use sqlx::Connection;
@@ -147,7 +147,16 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
         agent.stop().await?;
         agent.start()?;
     }
-    app.eventually("group get vn-1", |group| group["replication"]["can_fail_over"] == true).await?;
+    // Ask the agents first, because the registry may still show what they reported before the restart.
+    for agent in fleet.agents() {
+        until("a restarted agent", TIMEOUT, async || http::get(&agent.http()?, "/readyz").await.map(Some))
+            .await?;
+    }
+    app.eventually("group get vn-1", |group| {
+        let are_ready = [0, 1].iter().all(|member| group["members"][member]["state"] == "ready");
+        are_ready && group["replication"]["can_fail_over"] == true
+    })
+    .await?;
     app.expect("tenant create vinh --region vn --channel app", 0, &[])?;
     let token = app.admin.json("cluster join-token --role service --name lab", 0)?;
     enroll(&fleet, &JoinToken::parse(token["token"].as_str().context("no token")?)?).await?;

@@ -41,7 +41,7 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
         Some(wire) => Options {
             offline: wire.offline,
             online_only: wire.online_only,
-            // An older cluster can neither store these options, nor refuse a move that lacks them.
+            // Before release 0.4, a cluster cannot store these two options and does not require them. Drop them.
             allow_major_upgrade: wire.allow_major_upgrade && state.cluster.version >= version::RELEASE_0_4,
             allow_no_pitr: wire.allow_no_pitr && state.cluster.version >= version::RELEASE_0_4,
             max_pause_ms: millis(

@@ -35,11 +35,12 @@ const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Saves each table's key as release 0.2 announced it to the sinks. Some of these keys are wrong, because that release
-/// also accepted deferrable keys.
+/// For each table, saves the key that release 0.2 announced to the sinks. Some of these keys are wrong, because that
+/// release also accepted deferrable keys.
 ///
-/// After the upgrade, `KEEP_KEYS_0_2` writes the saved keys into the recorded table descriptions. A wrong key then
-/// differs from the table's correct key, so the stream later announces an ordinary key change.
+/// After the upgrade, `KEEP_KEYS_0_2` writes the saved keys into the recorded table descriptions. Wrong keys are kept
+/// on purpose. The stream later sees that a recorded key is not the table's real key, and sends the correction to the
+/// sinks as an ordinary key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
@@ -56,7 +57,7 @@ const LOCK_OUT_MIGRATIONS: &str =
 /// Returns two booleans: whether this release's objects exist, and whether the objects of release 0.2 exist.
 const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
-/// Whether the installed functions describe tables with another query than `$1`.
+/// Whether the installed functions are outdated. `$1` is the query that their source must contain.
 const IS_OUTDATED: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace \
     WHERE nspname = '_reeve_agent' AND proname = 'cdc_follow' AND strpos(prosrc, $1) = 0)";
 const PUBLISHED: &str = "SELECT prrelid::bigint FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \

@@ -140,7 +140,8 @@ async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
     expect_results(app, "hue", &CASES).await.context("before")?;
     let steps = app.admin.json("tenant move hue --to eu", 0)?["steps"].to_string();
     ensure!(steps.contains("row hashes match the backup"), "{steps}");
-    // The copy is compared in full with the backup. Only rows that change afterwards get computed values.
+    // The initial copy is compared with the backup, including its generated columns. For rows that change later, the
+    // target computes those columns itself, so the comparison with the source reports them as not checked.
     let computed = "not checked: the generated columns of table public.invoice, which the target computes\"";
     ensure!(steps.contains(computed) && steps.matches("not checked").count() == 1, "{steps}");
     expect_results(app, "hue", &CASES).await.context("moved")?;

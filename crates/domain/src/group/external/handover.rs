@@ -84,7 +84,8 @@ pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<S
     find_obstacle(state, group, spare, |external| trust_difference(external, &group.primary, &spare.name))
 }
 
-/// `other_trust` describes a spare agent that verifies the server differently than the acting agent does.
+/// Returns why `spare` cannot take over. If the two agents verify the server in different ways, `other_trust` supplies
+/// the message.
 fn find_obstacle(
     state: &State,
     group: &Group,
@@ -115,8 +116,9 @@ fn find_obstacle(
     })
 }
 
-/// Names the setting in which two agents differ. State holds only a hash of the spare agent's certificates and
-/// verification mode together, so the mode can be distinguished only if the certificates are the same.
+/// Names the setting in which two agents differ. State holds one hash that covers both the spare agent's
+/// certificates and its verification mode. So a different mode is recognized only if both agents have the same
+/// certificates.
 fn trust_difference(external: &ExternalGroup, acting: &Name, spare: &Name) -> String {
     let other_mode = external.ca.as_ref().and_then(|ca| {
         let (pem, spares, actings) = match ca.pem.strip_suffix(CA_ONLY_LINE) {
@@ -217,7 +219,7 @@ fn hand_over(
 ) -> Result<Change, Refusal> {
     let (mut group, mut external) = parts(state, name)?;
     let target = spare(&group, "to", to)?;
-    // This refusal is stored, so its wording is fixed.
+    // Do not change this text. Refusals are hashed into State, so every release must produce the same bytes.
     let other_trust = |_: &ExternalGroup| {
         format!(
             "trusts another CA than the acting agent {}; give both the same certificates in external.ca_file",

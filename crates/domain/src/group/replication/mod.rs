@@ -67,11 +67,12 @@ pub struct Replication {
     pub pause: Option<Pause>,
     /// The group's promotions, oldest first.
     pub history: Vec<Promotion>,
-    /// The newest epoch whose timeline number may have been reused. This field records only the epochs that cannot be
-    /// derived from `history`.
+    /// [`Replication::abandoned_epochs`] finds most abandoned epochs in `history`. This field holds the newest one
+    /// that it cannot find there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
-    /// For each member, the end position of diverged WAL whose warning an operator has dismissed.
+    /// An operator can dismiss the warning about a member's diverged WAL. This map records where that WAL ends, for
+    /// each such member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dismissed_wal: BTreeMap<Name, Lsn>,
     /// The members that must be cloned again after a restore of the registry. A member's WAL up to the given epoch is

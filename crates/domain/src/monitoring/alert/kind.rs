@@ -122,7 +122,7 @@ pub enum Kind {
     SequenceNearLimit,
     /// A sequence has almost no value left.
     SequenceEnding,
-    /// Tenants' statements keep failing with errors that their users cannot cause.
+    /// Tenants' statements keep failing with errors that a healthy application does not get, such as a missing column.
     ApplicationErrors,
     /// Tenants' sessions have waited a minute for a lock.
     LongLockWait,
@@ -443,7 +443,7 @@ impl Kind {
             }
             Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
             Kind::KeyProviderFailing => {
-                "the key provider does not open the key ring: a node could not start again"
+                "the key provider cannot open the key ring: a node that stops will be unable to start again"
             }
             Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
             Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
@@ -455,7 +455,7 @@ impl Kind {
             Kind::ExternalServerUnusable => {
                 "the agent cannot use its external server: operations, backups and checks have stopped"
             }
-            Kind::SpareAgentDown => "a spare agent could not take over its external group",
+            Kind::SpareAgentDown => "a spare agent is not ready to take over its external group",
             Kind::MoveStalled => "online moves do not catch up, or cannot switch",
             Kind::UnknownDatabase => "a tenant's database is unknown to the registry",
             Kind::ApplicationErrors => "tenants' statements keep failing",
@@ -471,7 +471,9 @@ impl Kind {
             Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
             Kind::RestoreFailed => "a tenant could not be restored",
             Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
-            Kind::WalSegmentMissing => "a WAL archive has a gap, and the times in it cannot be restored",
+            Kind::WalSegmentMissing => {
+                "a WAL archive has a gap: times between the gap and the next base backup cannot be restored"
+            }
             Kind::BaseBackupDamaged => "a base backup is damaged, and has not been replaced yet",
         }
     }

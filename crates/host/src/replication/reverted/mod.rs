@@ -116,8 +116,8 @@ impl Member {
         self.positions.get().finding.is_some()
     }
 
-    /// While this member is the primary, compares its WAL position with the registry and the archive. After an
-    /// operator has resumed the server, sends the epoch at which it was resumed to `resumed`.
+    /// While this member is the primary, compares its WAL position with the registry and the archive. The channel
+    /// `resumed` receives the last epoch in which an operator resumed the server.
     pub(super) async fn watch_position(self: Arc<Member>, api: Api, pitr: Pitr, resumed: watch::Sender<u64>) {
         let mut stages = self.store.watch();
         loop {
@@ -143,8 +143,9 @@ impl Member {
     async fn watch_registry(&self, api: &Api, pitr: &Pitr, resumed: &watch::Sender<u64>) -> Infallible {
         let host = &self.host;
         // The next position to report. The loop reads the position before it sleeps, and replaces it only after the
-        // registry has answered. This matters if the machine is reverted to a snapshot that includes its memory. The
-        // agent then reports a position from before the snapshot, so newly written WAL cannot hide the revert.
+        // registry has answered. If the machine is reverted to a snapshot that includes its memory, the agent wakes up
+        // with the old position and reports that first. A fresh position could hide the revert, because new WAL may
+        // already have passed the position that the registry last saw.
         let mut next = self.positions.get().for_registry;
         let (mut rows, mut rows_read, mut persist) = (None, Instant::now(), false);
         let mut resume_pause = Backoff::between(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);

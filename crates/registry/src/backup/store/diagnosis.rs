@@ -55,7 +55,8 @@ impl Cause {
             Cause::Store(reason) => fix_for_store(reason),
             Cause::Deadline => "check the store and the network to it, or raise backup.deadline_ms",
             Cause::Registry => {
-                "this clears once there is a leader and the archive is complete; otherwise see the node's log"
+                "wait until the registry has a leader and this node has fetched any missing history; if backups \
+                 still fail, see the node's log"
             }
         }
     }

@@ -46,12 +46,12 @@ async fn clients_resolve_alike_and_keep_working_through_a_rotation_and_a_leader_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_enroll_as_replicas_and_their_jobs_skip_copies() -> Result<()> {
+async fn clients_share_an_enrollment_token_and_their_jobs_skip_cloned_tenants() -> Result<()> {
     replicas::run().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Result<()> {
+async fn fifty_tenants_survive_a_move_a_failover_a_certificate_renewal_and_an_outage() -> Result<()> {
     let short_certificates: toml::Table = toml::from_str("[access]\ncertificate_lifetime_ms = 150000\n")?;
     let world = TestFleet::start_with(|fleet| {
         let fleet = fleet.schema("visits", root().join("tests/interop/visits"));

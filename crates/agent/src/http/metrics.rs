@@ -227,6 +227,7 @@ mod tests {
     use std::time::Duration;
 
     use reeve_domain::TenantId;
+    use reeve_domain::tenant::Status;
     use reeve_host::members::standbys::StandbyLag;
     use reeve_local::docs;
     use tokio::time::Instant;
@@ -251,7 +252,7 @@ mod tests {
     }
 
     fn facts_of(_: &TenantId) -> Option<TenantFacts> {
-        Some(TenantFacts { credential_age: HOUR, schema_behind: Some(2) })
+        Some(TenantFacts { status: Status::Active, credential_age: HOUR, schema_behind: Some(2) })
     }
 
     #[test]
@@ -282,6 +283,19 @@ mod tests {
             "reeve_tenant_credential_age_seconds",
         ] {
             assert_eq!(shown(&results, name), [true, true, false], "{name}");
+        }
+    }
+
+    #[test]
+    fn a_scratch_tenant_has_no_series_while_it_exists_or_after_its_removal() {
+        let metrics = Metrics::new();
+        let id = TenantId::from_random(1);
+        let active = facts_of(&id).unwrap();
+        let scratch = TenantFacts { status: Status::Provisioning, ..active };
+        // The health checks keep a removed tenant's result until their next round.
+        for (facts, series) in [(Some(active), 5), (Some(scratch), 0), (None, 0)] {
+            metrics.tenants.show([(id.clone(), tried())].into(), HOUR, |_| facts);
+            assert_eq!(metrics.page().unwrap().matches(id.as_str()).count(), series, "{facts:?}");
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use reeve_domain::tenant::Status;
 use reeve_domain::{Stamp, TenantId};
 
 use crate::checks::health::DatabaseHealth;
@@ -74,6 +75,9 @@ impl TenantMetrics {
     }
 
     /// Replaces all series with values from the health checks and the registry's records.
+    ///
+    /// A tenant gets no series while it is being provisioned. The scratch tenant of a schema push never gets further,
+    /// and must not appear in a dashboard's list of tenants or raise an alert.
     pub(super) fn show(
         &self,
         results: BTreeMap<TenantId, DatabaseHealth>,
@@ -85,9 +89,14 @@ impl TenantMetrics {
         self.database_bytes.clear();
         self.schema_behind.clear();
         self.credential_age_seconds.clear();
+        let results: Vec<_> = results
+            .into_iter()
+            .filter_map(|(id, health)| Some((facts_of(&id)?, id, health)))
+            .filter(|(facts, ..)| facts.status != Status::Provisioning)
+            .collect();
         let dropped = results.len().saturating_sub(SERIES_TENANTS_MAX);
         self.dropped.set(dropped as i64);
-        for (id, health) in results.into_iter().take(SERIES_TENANTS_MAX) {
+        for (facts, id, health) in results.into_iter().take(SERIES_TENANTS_MAX) {
             let labels = [("tenant", id.to_string())];
             let is_tried = health.tried.max(health.proved()).is_some_and(|at| at.elapsed() <= valid_for);
             if let Some(verdict) = health.verdict.as_ref().filter(|_| is_tried) {
@@ -99,7 +108,6 @@ impl TenantMetrics {
             if let Some(bytes) = health.stats.size_bytes {
                 self.database_bytes.get_or_create(&labels).set(bytes as i64);
             }
-            let Some(facts) = facts_of(&id) else { continue };
             let age = self.credential_age_seconds.get_or_create(&labels);
             age.set(facts.credential_age.as_secs() as i64);
             if let Some(versions) = facts.schema_behind {
@@ -112,6 +120,7 @@ impl TenantMetrics {
 /// Values derived from the registry's record of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TenantFacts {
+    pub(super) status: Status,
     pub(super) credential_age: Duration,
     /// How many versions the schema is behind its target. `None` if the target is the channel's newest version, but
     /// the agent does not know which version is the newest.
@@ -125,6 +134,7 @@ impl TenantFacts {
             target => Some(target),
         };
         TenantFacts {
+            status: summary.status,
             credential_age: Duration::from_millis(now.millis_since(summary.credential_published)),
             schema_behind: wanted.map(|wanted| wanted.saturating_sub(summary.schema.applied)),
         }
@@ -179,6 +189,7 @@ mod tests {
     fn schema_lag_is_measured_from_the_target_or_the_newest_version() {
         let behind = |target, newest| {
             let summary = TenantSummary {
+                status: Status::Active,
                 credential_version: 1,
                 credential_published: Stamp(1_000),
                 schema: Schema {

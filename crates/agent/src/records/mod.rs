@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use reeve_convert::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
 use reeve_domain::cluster::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
-use reeve_domain::tenant::Schema;
+use reeve_domain::tenant::{Schema, Status};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::disk;
@@ -51,6 +51,7 @@ pub enum Error {
 /// The parts of a hosted tenant's record that the agent itself uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantSummary {
+    pub status: Status,
     pub credential_version: u64,
     pub credential_published: Stamp,
     pub schema: Schema,
@@ -59,6 +60,7 @@ pub struct TenantSummary {
 impl TenantSummary {
     fn of(hosted: &HostedTenant) -> TenantSummary {
         TenantSummary {
+            status: hosted.status,
             credential_version: hosted.credential.version,
             credential_published: hosted.credential.rotated.unwrap_or(hosted.created),
             schema: hosted.schema.clone(),

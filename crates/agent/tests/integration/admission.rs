@@ -11,6 +11,7 @@ use reeve_agent::executor::fence::Fence;
 use reeve_agent::executor::journal::Journal;
 use reeve_database::identifiers::RoleSuffix;
 use reeve_database::isolation::CheckTarget;
+use reeve_database::roles::migrator;
 use reeve_database::scram::{random_password, verifier};
 use reeve_database::tenant::Slot;
 use reeve_domain::values::Cidr;
@@ -200,6 +201,29 @@ async fn allowlists_come_from_steps_on_a_primary_and_from_the_registry_on_a_stan
     host.supervisor().stop().await?;
     host.set_mode(Mode::Closed).await?;
     assert!(!host.hba().file_mentions(&tenant.tenant.id)?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_primary_admits_tenants_before_it_runs_a_step() -> Result<()> {
+    let instance = TestInstance::new().await;
+    let (host, tenant) = (&instance.host, onboard(&instance).await?);
+    host.hba().admit(listing(&[&tenant]), Blocked::default())?;
+    for _ in 0..10 {
+        host.set_mode(Mode::Standby).await?;
+        host.set_mode(Mode::Closed).await?;
+        wait_refused(&instance, instance.settings.port, &tenant).await?;
+        // A step starts as soon as the mode is `Primary`, and may log in as the tenant's migration role at once.
+        let (waiting, id) = (host.clone(), tenant.tenant.id.clone());
+        let step = tokio::spawn(async move {
+            waiting.wait_until_primary().await;
+            anyhow::ensure!(waiting.hba().file_mentions(&id)?, "pg_hba.conf still refuses the tenant");
+            drop(migrator::open(waiting.server(), &id).await?);
+            Ok(migrator::disable(waiting.server(), &id).await?)
+        });
+        host.set_mode(Mode::Primary).await?;
+        step.await??;
+    }
     Ok(())
 }
 

@@ -179,12 +179,24 @@ impl HbaRules {
     pub(crate) fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         self.follow_registry(&mut writer);
-        writer.is_write_due |= self.mode.send_if_modified(|now| std::mem::replace(now, mode) != mode);
-        match mode {
-            Mode::Primary => self.set_following(&mut writer, false),
-            _ => self.follow_registry(&mut writer),
+        writer.is_write_due |= self.mode() != mode;
+        if mode != Mode::Primary {
+            self.mode.send_if_modified(|now| std::mem::replace(now, mode) != mode);
+            self.follow_registry(&mut writer);
+            return self.flush(&mut writer);
         }
-        self.flush(&mut writer)
+        // Steps start as soon as the mode is `Primary`, and some log in as one of the tenant's roles. So write the
+        // rules first. Reload them while the mode is locked, because the agent ends every tenant's session that it
+        // finds in `Mode::Closed`.
+        self.set_following(&mut writer, false);
+        let is_written = self.write_pending(mode, &mut writer);
+        self.mode.send_if_modified(|now| {
+            if is_written == Ok(true) {
+                self.request_reload();
+            }
+            std::mem::replace(now, mode) != mode
+        });
+        is_written.map(drop)
     }
 
     /// Changes to `Mode::Closed` before the agent writes the instance's files for the first time.
@@ -222,9 +234,21 @@ impl HbaRules {
         }
     }
 
-    /// Writes pending changes. A failure to save the state is only logged, because a full disk must not stop a fence
-    /// or a promotion.
     fn flush(&self, writer: &mut Writer) -> Result<(), Error> {
+        if self.write_pending(self.mode(), writer)? {
+            self.request_reload();
+        }
+        Ok(())
+    }
+
+    fn request_reload(&self) {
+        // The signal fails if PostgreSQL is down. That is harmless, because PostgreSQL reads the file at startup.
+        let _ = self.postmaster.signal_reload();
+    }
+
+    /// Writes pending changes with the rules for `mode`, and returns whether it wrote `pg_hba.conf`. A failure to save
+    /// the state is only logged, because a full disk must not stop a fence or a promotion.
+    fn write_pending(&self, mode: Mode, writer: &mut Writer) -> Result<bool, Error> {
         if writer.is_save_due {
             let saved = self.save();
             if let (Err(error), false) = (&saved, writer.has_save_failed) {
@@ -233,13 +257,12 @@ impl HbaRules {
             (writer.is_save_due, writer.has_save_failed) = (saved.is_err(), saved.is_err());
         }
         // A member that has not been cloned yet has no data directory. `configure` writes the file after the clone.
-        if writer.is_write_due && self.path().exists() {
-            self.installation.owner.file(&self.path(), self.text().as_bytes())?;
-            // The signal fails if PostgreSQL is down. That is harmless, because PostgreSQL reads the file at startup.
-            let _ = self.postmaster.signal_reload();
+        let must_write = writer.is_write_due && self.path().exists();
+        if must_write {
+            self.installation.owner.file(&self.path(), self.text_for(mode).as_bytes())?;
         }
         writer.is_write_due = false;
-        Ok(())
+        Ok(must_write)
     }
 
     pub fn path(&self) -> PathBuf {
@@ -247,8 +270,12 @@ impl HbaRules {
     }
 
     pub(crate) fn text(&self) -> String {
+        self.text_for(self.mode())
+    }
+
+    fn text_for(&self, mode: Mode) -> String {
         let settings = &self.installation.settings;
-        let tenants = match self.mode() {
+        let tenants = match mode {
             Mode::Closed => Allowlists::new(),
             _ => self.allowlists(),
         };

@@ -364,8 +364,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "NOT_PRIMARY",
-        "The member stopped being its group's primary during the step.",
-        "Wait; the step is repeated on the new primary. `reeve group get` shows whether there is one.",
+        "The member stopped being its group's primary, or is a new primary that admits no tenants yet.",
+        "Wait; the step is repeated on the new primary, for up to 40 s. `reeve group get` shows whether there is one.",
     ),
     (
         "BUSY",

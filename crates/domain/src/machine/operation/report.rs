@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_4};
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::machine::frozen_text::WARNING;
 use crate::machine::operation::task::{self, Next};
@@ -52,8 +53,9 @@ pub enum Outcome {
 
 /// The maximum number of attempts before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
-/// The maximum number of attempts while an external server is unreachable or read-only. These attempts take 40 s in
-/// total, which is enough for the agent to report the outage. After that report, failed attempts are not counted.
+/// The maximum number of attempts during an outage. They take 40 s in total. That is enough for a new primary to admit
+/// its tenants, or for an agent to report that its external server is down. After such a report, failed attempts are
+/// not counted.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 /// The maximum number of attempts to undo one step. If they all fail, the operation is stuck.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
@@ -125,7 +127,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     }
     step.proof.extend(report.proof.iter().map(|line| clip(line)));
     step.proof.truncate(PROOF_LINES_MAX);
-    step.error = match state.cluster.version >= crate::cluster::version::RELEASE_0_1 {
+    step.error = match state.cluster.version >= RELEASE_0_1 {
         true => clip_to(&report.error, ERROR_BYTES_MAX),
         false => clip(&report.error),
     };
@@ -453,7 +455,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
         UNDO_ATTEMPTS_MAX
     } else if let Some(attempts_max) = supervise::count_attempt(state, at, operation) {
         attempts_max
-    } else if is_outage(code) && operation.group(state).is_ok_and(|g| state.is_external(&g.name)) {
+    } else if is_outage(state, operation, code) {
         OUTAGE_ATTEMPTS_MAX
     } else {
         FORWARD_ATTEMPTS_MAX
@@ -476,11 +478,16 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     Ok(())
 }
 
-/// Whether a step's error code means that the server is unreachable, stopping, starting or read-only.
-fn is_outage(code: &str) -> bool {
-    matches!(code, "CONNECTION" | "NOT_PRIMARY" | "25006")
-        || code.starts_with("08")
-        || code.starts_with("57P")
+/// Whether a step's error code means that the step should wait for the group's server.
+fn is_outage(state: &State, operation: &Operation, code: &str) -> bool {
+    if operation.group(state).is_ok_and(|group| state.is_external(&group.name)) {
+        // The server is unreachable, stopping, starting or read-only.
+        return matches!(code, "CONNECTION" | "NOT_PRIMARY" | "25006")
+            || code.starts_with("08")
+            || code.starts_with("57P");
+    }
+    // A new primary gets steps as soon as the registry has promoted it, but refuses them until it admits tenants.
+    code == "NOT_PRIMARY" && state.cluster.version >= RELEASE_0_4
 }
 
 /// Handles a step's permanent failure, normally by undoing the operation. The operation gets stuck instead if it

@@ -2,6 +2,7 @@
 //! alerts.
 
 use reeve_domain::access::principal::JoinKind;
+use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::Endpoint;
 use reeve_domain::group::replication::Transition;
 use reeve_domain::group::replication::commands::Action;
@@ -58,6 +59,35 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
         world.report(&id, Outcome::Done).unwrap().outcome.unwrap();
     }
     assert_eq!(world.state.find_tenant("hue").unwrap().status, Status::Active);
+}
+
+#[test]
+fn a_step_waits_up_to_40_seconds_for_a_new_primary_to_admit_tenants() {
+    let milliseconds_until_failure = |version, code: &str| {
+        let mut world = TestCluster::hospital().with_standbys();
+        world.state.cluster.version = version;
+        world.create(4, "hue", "vn", None);
+        let id = world.operation(4);
+        world.advance(elect());
+        world.promote();
+        let promoted = world.now;
+        while world.state.operations[&id].status == operation::Status::Running {
+            if let Some(operation::Wait::Until(until)) = world.state.operations[&id].wait {
+                world.now = until.0;
+            }
+            let report =
+                operation::Report { code: code.into(), ..world.report_of(&id, Outcome::Retry).unwrap() };
+            world.say_report(report).outcome.unwrap();
+        }
+        world.now - promoted
+    };
+    let waited = milliseconds_until_failure(RELEASE_0_4, "NOT_PRIMARY");
+    assert!((39_000..41_000).contains(&waited), "{waited}");
+    // Other errors keep the short limit, and so does a log that release 0.3 wrote.
+    for (version, code) in [(RELEASE_0_4, "CONNECTION"), (RELEASE_0_3, "NOT_PRIMARY")] {
+        let waited = milliseconds_until_failure(version, code);
+        assert!((3_000..5_000).contains(&waited), "{version} {code}: {waited}");
+    }
 }
 
 #[test]

@@ -56,6 +56,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::ClusterVersionTooLow
         | Reason::ProgramVersionUnfit
         | Reason::QuorumAtRisk
+        | Reason::ConsequencesNotAccepted
         | Reason::AgentTooOld
         | Reason::NotIsolated
         | Reason::Fenced => Code::FailedPrecondition,

@@ -8,6 +8,7 @@ pub mod error;
 pub mod paging;
 mod phases;
 mod redacted;
+pub mod review;
 mod rpc;
 pub mod server_ca;
 mod step_label;

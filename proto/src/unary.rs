@@ -14,6 +14,8 @@ use tonic::codegen::{Body, BoxFuture, EnabledCompressionEncodings, StdError, htt
 use tonic::server::UnaryService;
 use tonic::{GrpcMethod, Request, Response, Status};
 
+use crate::review::Reviewer;
+
 /// Makes the call at `path`, which is `/SERVICE/METHOD`.
 pub(crate) async fn call<T>(
     client: &mut tonic::client::Grpc<T>,
@@ -26,10 +28,25 @@ where
     <T::ResponseBody as Body>::Error: Into<StdError>,
 {
     let not_ready = |error: T::Error| Status::unknown(format!("Service was not ready: {}", error.into()));
-    client.ready().await.map_err(not_ready)?;
     let (service, method) = path[1..].split_once('/').unwrap_or_default();
     request.extensions_mut().insert(GrpcMethod::new(service, method));
-    client.unary(request, PathAndQuery::from_static(path), Raw).await
+    loop {
+        client.ready().await.map_err(not_ready)?;
+        let repeat =
+            request.extensions().get::<Reviewer>().cloned().map(|reviewer| (reviewer, copy(&request)));
+        let result = client.unary(request, PathAndQuery::from_static(path), Raw).await;
+        let Some((reviewer, mut again)) = repeat else {
+            return result;
+        };
+        if !reviewer.repeats(result.as_ref().map(Response::metadata), again.metadata_mut()) {
+            return result;
+        }
+        request = again;
+    }
+}
+
+fn copy(request: &Request<Vec<u8>>) -> Request<Vec<u8>> {
+    Request::from_parts(request.metadata().clone(), request.extensions().clone(), request.get_ref().clone())
 }
 
 /// The configuration of a generated server.

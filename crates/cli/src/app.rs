@@ -194,7 +194,7 @@ const NOUNS_WITH_NODES: &[&str] = &[
 /// The definition of all commands and options.
 pub fn command() -> Command {
     let command = Cli::command().mut_arg("nodes", |nodes| nodes.global(false));
-    let command = crate::args::reason::add(command, "");
+    let command = crate::args::accept::add(crate::args::reason::add(command, ""), "");
     let command = command.mut_subcommands(|noun| match NOUNS_WITH_NODES.contains(&noun.get_name()) {
         true => with_nodes(noun),
         false => noun,
@@ -222,6 +222,10 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let session = Session::new(cli.globals, cli.link);
     let result = dispatch(cli.noun, &session).await;
+    // A dry run whose output has no place for the review must still show it.
+    if let Some(review) = session.take_review().filter(|_| crate::args::dry_run::is_given(&matches)) {
+        session.complain(&review.text());
+    }
     match &result {
         Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
@@ -249,6 +253,7 @@ fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     let verb = verb(matches);
     cli.globals.reason = crate::args::reason::given(&verb, matches).unwrap_or_default();
+    cli.globals.accepted = crate::args::accept::given(&verb, matches);
     match format::refuse(&verb, cli.globals.output, &cli.globals.columns) {
         Some(why) => Err(command().error(ErrorKind::InvalidValue, why)),
         None => Ok(cli),

@@ -237,6 +237,9 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         R::BadField => "correct that field and try again",
         R::RequestIdReused => "omit --request-id, or use a new one",
         R::ConfirmationMissing => "type the name again, or give it with --confirm",
+        R::ConsequencesNotAccepted => {
+            "to accept a consequence, repeat the command with the flag in parentheses"
+        }
         R::TenantNotFound => "`reeve tenant ls` lists the tenants that you may see",
         R::TenantNotServing => "`reeve tenant status` shows its state; try again later",
         R::TenantNotReady => "`reeve tenant status` shows why; try again later",

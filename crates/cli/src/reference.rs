@@ -1,9 +1,11 @@
-//! Generates docs/reference/commands.md from the command line's own help texts.
+//! Generates docs/reference/commands.md from the command line's own help texts, and the manual's table of consequences.
 
 use clap::{Arg, Command};
 use reeve_local::docs;
+use reeve_proto::review::Kind;
 
 use crate::app;
+use crate::verbs::VERBS;
 
 const INTRODUCTION: &str = "# Commands
 Every command and option of `reeve`, generated from its help texts. [The command line](cli.md) explains contexts, output formats and exit codes.
@@ -78,4 +80,19 @@ fn the_command_reference_lists_every_command_and_option() {
         }
     });
     docs::check("reference/commands.md", |_| Ok(page)).unwrap();
+}
+
+#[test]
+fn the_manual_lists_every_kind_of_consequence() {
+    const RULE: &str = "| Kind | Flag | Meaning | Commands |\n|---|---|---|---|\n";
+    let row = |kind: &Kind| {
+        let verbs = VERBS.iter().filter(|verb| verb.consequences.contains(kind));
+        let verbs: Vec<String> = verbs.map(|verb| format!("`{}`", verb.path)).collect();
+        format!("| `{}` | `--{}` | {} | {} |\n", kind.name(), kind.flag(), kind.meaning(), verbs.join(", "))
+    };
+    let rows: String = Kind::ALL.iter().map(row).collect();
+    docs::check("reference/consequences.md", |page| {
+        Ok(format!("{}{RULE}{rows}", page.split_once(RULE).unwrap().0))
+    })
+    .unwrap();
 }

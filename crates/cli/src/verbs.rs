@@ -1,6 +1,7 @@
-//! The table that describes each verb: its effect, its output formats, its aliases, and whether it gets `--reason`.
+//! The table that describes each verb: its effect, its output formats, its aliases, and the flags that it gets.
 
 use clap::Command;
+use reeve_proto::review::Kind;
 
 use self::Effect::{
     Changes, ChangesOwnAccess, Destroys, DestroysLocally, FetchesPasswords, Reads, RunsWorkload, WritesFiles,
@@ -17,6 +18,8 @@ pub struct Verb {
     has_columns: bool,
     /// Whether the module `args::reason` adds a `--reason` flag to this verb.
     pub needs_reason: bool,
+    /// The consequences that the verb can have. The module `args::accept` adds their flags.
+    pub consequences: &'static [Kind],
 }
 
 /// What a verb does. `Changes` and `Destroys` verbs must have a `--dry-run` flag, and other verbs must not.
@@ -309,7 +312,7 @@ pub fn add_aliases(command: Command, path: &str) -> Command {
 }
 
 const fn verb(path: &'static str, effect: Effect, formats: &'static [OutputFormat]) -> Verb {
-    Verb { path, effect, formats, aliases: &[], has_columns: false, needs_reason: false }
+    Verb { path, effect, formats, aliases: &[], has_columns: false, needs_reason: false, consequences: &[] }
 }
 
 impl Verb {
@@ -329,6 +332,10 @@ impl Verb {
     /// for a reason.
     const fn reason(self) -> Verb {
         Verb { needs_reason: true, ..self }
+    }
+
+    const fn accepts(self, consequences: &'static [Kind]) -> Verb {
+        Verb { consequences, ..self }
     }
 
     pub fn takes_columns(&self) -> bool {

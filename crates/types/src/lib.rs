@@ -2,6 +2,7 @@
 //!
 //! Like `reeve-domain`, which re-exports these modules, this crate does no I/O.
 
+pub mod consequence;
 pub mod digest;
 pub mod ids;
 pub mod secret;

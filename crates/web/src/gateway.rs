@@ -14,6 +14,8 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::response::Response;
 use axum::routing::future::RouteFuture;
+use http::HeaderValue;
+use reeve_proto::review::{ACCEPT_KEY, Accepted, SharedReview};
 use tower::Service;
 
 /// The credential that a caller of the web listener presented. It is not verified yet.
@@ -61,7 +63,7 @@ impl Gateway {
 
     /// A transport for the generated clients, as in `TenantServiceClient::new(gateway.channel(caller))`.
     pub fn channel(&self, caller: WebCaller) -> GatewayChannel {
-        GatewayChannel { router: self.router.clone(), caller }
+        GatewayChannel { router: self.router.clone(), caller, review: None }
     }
 }
 
@@ -70,6 +72,16 @@ impl Gateway {
 pub struct GatewayChannel {
     router: Router,
     caller: WebCaller,
+    /// The kinds of consequences that each call accepts, and where the calls put their reviews.
+    review: Option<(HeaderValue, SharedReview)>,
+}
+
+impl GatewayChannel {
+    /// Makes every call accept the consequences of these kinds, and add its review to `review`.
+    pub(crate) fn reviewed(self, accepted: &Accepted, review: SharedReview) -> GatewayChannel {
+        let accepted = HeaderValue::try_from(accepted.to_string()).ok();
+        GatewayChannel { review: accepted.map(|accepted| (accepted, review)), ..self }
+    }
 }
 
 impl Service<http::Request<tonic::body::Body>> for GatewayChannel {
@@ -84,6 +96,10 @@ impl Service<http::Request<tonic::body::Body>> for GatewayChannel {
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
         request.extensions_mut().insert(self.caller.clone());
+        if let Some((accepted, review)) = &self.review {
+            request.headers_mut().insert(ACCEPT_KEY, accepted.clone());
+            request.extensions_mut().insert(review.clone());
+        }
         self.router.call(request)
     }
 }

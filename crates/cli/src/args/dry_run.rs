@@ -1,13 +1,13 @@
 //! `--dry-run`: the registry validates a change and reports its result without applying it.
 
-use clap::Args;
+use clap::{ArgMatches, Args};
 use reeve_client::v1;
 use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::output::operation::Operation;
 use crate::output::{Page, Show};
-use crate::session::Session;
+use crate::session::{ReviewView, Session};
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 /// The `--dry-run` flag.
@@ -18,6 +18,12 @@ pub struct DryRunArgs {
     pub dry_run: bool,
 }
 
+/// Whether the parsed command has `--dry-run`.
+pub fn is_given(matches: &ArgMatches) -> bool {
+    let mut levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
+    levels.any(|level| matches!(level.try_get_one::<bool>("dry_run"), Ok(Some(true))))
+}
+
 /// The result of a dry run. Every output format shows that this was a dry run.
 #[derive(Serialize)]
 struct DryRunResult<T> {
@@ -25,6 +31,8 @@ struct DryRunResult<T> {
     would: String,
     #[serde(flatten)]
     result: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    review: Option<ReviewView>,
     #[serde(skip)]
     page: Page,
 }
@@ -32,7 +40,11 @@ struct DryRunResult<T> {
 impl<T: Serialize> Show for DryRunResult<T> {
     fn page(&self) -> Page {
         let message = format!("{}; nothing was changed", self.would);
-        Page::from(message).and(self.page.clone())
+        let page = Page::from(message).and(self.page.clone());
+        match &self.review {
+            Some(review) => page.and(Page::sentences(review.text())),
+            None => page,
+        }
     }
 }
 
@@ -84,7 +96,7 @@ pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<
 }
 
 fn show(session: &Session, would: String, page: Page, result: impl Serialize) -> Result<(), Failure> {
-    session.print(&DryRunResult { dry_run: true, would, result, page })
+    session.print(&DryRunResult { dry_run: true, would, result, review: session.take_review(), page })
 }
 
 /// Prepares the operation that a dry run planned for printing. Omits the id and creation time, because the operation
@@ -140,6 +152,7 @@ mod tests {
             would: "region eu would be created".into(),
             page: region.page(),
             result: region,
+            review: None,
         };
         let message = "region eu would be created; nothing was changed\n\nregion  eu\nname    Europe";
         assert_eq!(would.table(), message);

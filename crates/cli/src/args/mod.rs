@@ -1,5 +1,6 @@
 //! Options and argument parsers that several commands share.
 
+pub(crate) mod accept;
 pub(crate) mod claim;
 pub(crate) mod confirm;
 pub(crate) mod differences;

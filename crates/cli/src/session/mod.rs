@@ -2,6 +2,7 @@
 
 mod people;
 mod renewal;
+mod review;
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,8 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use reeve_client::{Credentials, IdentityFiles, grpc::Api};
+use reeve_proto::review::{Accepted, SharedReview};
 use tonic::Request;
 
+pub use self::review::ReviewView;
 use crate::context_file::{self, Contexts};
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
@@ -67,6 +70,9 @@ pub struct GlobalArgs {
     /// The value of `--reason`, which is sent with each call. `args::reason` adds that flag.
     #[arg(skip)]
     pub reason: String,
+    /// The consequences that flags accept, which are sent with each call. `args::accept` adds those flags.
+    #[arg(skip)]
+    pub accepted: Accepted,
 }
 
 /// The registry nodes to connect to.
@@ -85,6 +91,7 @@ pub struct Session {
     connection: OnceLock<Connection>,
     people: OnceLock<reeve_convert::people::People>,
     request_id: OnceLock<String>,
+    dry_runs: SharedReview,
     part: Option<Part>,
 }
 
@@ -117,6 +124,7 @@ impl Session {
             connection: OnceLock::new(),
             people: OnceLock::new(),
             request_id: OnceLock::new(),
+            dry_runs: SharedReview::default(),
             part: None,
         }
     }
@@ -124,7 +132,11 @@ impl Session {
     /// A session for one part of this run. It has a request id of its own, and prints only warnings.
     pub fn for_part(&self, part: Part) -> Session {
         let globals = GlobalArgs { quiet: true, request_id: None, ..self.globals.clone() };
-        Session { part: Some(part), ..Session::new(globals, NodesArgs { nodes: self.nodes.clone() }) }
+        Session {
+            part: Some(part),
+            dry_runs: self.dry_runs.clone(),
+            ..Session::new(globals, NodesArgs { nodes: self.nodes.clone() })
+        }
     }
 
     /// Reports what a part is doing. Does nothing in any other session.
@@ -178,7 +190,7 @@ impl Session {
     pub fn ask<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.globals.timeout.unwrap_or(CALL_TIMEOUT));
-        reeve_proto::audit_reason::with(request, &self.globals.reason)
+        reeve_proto::audit_reason::with(self.reviewed(request), &self.globals.reason)
     }
 
     /// Fetches the cluster version. Every registry node and agent supports this version.

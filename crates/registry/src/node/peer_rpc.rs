@@ -61,6 +61,9 @@ pub struct ForwardedCall {
     /// unknown fields.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The kinds of consequences that the caller accepts. It is omitted when empty, like `reason`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accepted: String,
 }
 
 /// The leader's response to a `LeaderRequest`.
@@ -78,6 +81,8 @@ pub enum LeaderResponse {
     /// The leader refused the request.
     Refused(String),
     MayRestart(bool),
+    /// A forwarded call's encoded `v1::Review`, and its response or error.
+    Reviewed(#[serde(with = "serde_bytes")] Vec<u8>, Box<LeaderResponse>),
 }
 
 /// A gRPC status in a form that can be sent between nodes.
@@ -109,7 +114,7 @@ impl From<ForwardedStatus> for Status {
 /// Handles calls that other nodes forward to this one.
 #[tonic::async_trait]
 pub trait ForwardedCallHandler: Send + Sync {
-    async fn carry(&self, call: ForwardedCall) -> Result<Vec<u8>, Status>;
+    async fn carry(&self, call: ForwardedCall) -> LeaderResponse;
 }
 
 /// An agent's last heartbeat, as the leader sends it to a follower.
@@ -221,10 +226,7 @@ impl PeerRpcHandler {
             LeaderRequest::MayRestart(member) => {
                 LeaderResponse::MayRestart(services.replication.is_next_to_restart(&member))
             }
-            LeaderRequest::Carry(call) => match services.carrier.carry(call).await {
-                Ok(answer) => LeaderResponse::Carried(answer),
-                Err(status) => LeaderResponse::Failed(status.into()),
-            },
+            LeaderRequest::Carry(call) => services.carrier.carry(call).await,
         }
     }
 }
@@ -348,6 +350,7 @@ mod tests {
                 patience_ms: 5,
                 trace_id: "4bf92f3577b34da6a3ce929d0e0e4736".to_owned(),
                 reason: String::new(),
+                accepted: String::new(),
             }),
             LeaderRequest::Measured(vec![measured]),
             LeaderRequest::Vitals(TenantId::from_random(1)),
@@ -372,6 +375,7 @@ mod tests {
             ),
             LeaderResponse::Refused("no".to_owned()),
             LeaderResponse::MayRestart(true),
+            LeaderResponse::Reviewed(vec![5, 6], Box::new(LeaderResponse::Carried(vec![1, 2]))),
         ];
         keep("question.v1", &questions);
         keep("reply.v1", &replies);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use reeve_domain::audit::Seed;
+use reeve_domain::consequence::{Accepted, Consequence};
 use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::machine::request::Key;
 use reeve_domain::{Applied, Command, Entry, Stamp, State, apply};
@@ -20,12 +21,19 @@ pub struct Intent {
     request: Option<Key>,
     reason: String,
     trace_id: String,
+    consequences: Vec<Consequence>,
 }
 
 impl Intent {
     /// A command without a request key, reason or trace id.
     pub fn new(command: Command) -> Intent {
-        Intent { command, request: None, reason: String::new(), trace_id: String::new() }
+        Intent {
+            command,
+            request: None,
+            reason: String::new(),
+            trace_id: String::new(),
+            consequences: Vec::new(),
+        }
     }
 
     /// Makes the proposal idempotent under this key.
@@ -46,6 +54,16 @@ impl Intent {
             reason.clone_into(&mut self.reason);
         }
         self
+    }
+
+    /// Adds what the command would do harm to. A dry run lists these, and a real call must accept them.
+    pub fn with_consequences(mut self, found: impl IntoIterator<Item = Consequence>) -> Intent {
+        self.consequences.extend(found);
+        self
+    }
+
+    pub fn consequences(&self) -> &[Consequence] {
+        &self.consequences
     }
 
     pub fn command(&self) -> &Command {
@@ -109,7 +127,12 @@ async fn say(
     let source = permit.caller.as_ref().map(|caller| caller.address);
     let personal =
         source.and_then(|source| node.authority.personal(&published.state, permit.tenant.as_ref(), source));
+    let accepted: Accepted = intent.consequences.iter().map(|one| one.kind).collect();
     let mut entry = entry(permit, intent);
+    if !accepted.is_empty() {
+        let separator = if entry.seed.reason.is_empty() { "" } else { "; " };
+        entry.seed.reason += &format!("{separator}accepted {accepted}");
+    }
     entry.seed.salt = rand::random();
     entry.seed.personal = personal;
     let begun = Instant::now();

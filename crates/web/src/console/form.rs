@@ -14,6 +14,7 @@ pub struct Field {
     value: String,
     choices: Vec<Choice>,
     is_hidden: bool,
+    is_checkbox: bool,
     is_multiline: bool,
     is_required: bool,
 }
@@ -32,6 +33,11 @@ impl Field {
 
     pub fn hidden(name: &'static str, value: &str) -> Field {
         Field { is_hidden: true, ..Field::text(name, String::new(), value) }
+    }
+
+    /// A box that is not ticked at first. The form sends `value` only if the user ticks it.
+    pub fn checkbox(name: &'static str, label: String, value: &str) -> Field {
+        Field { is_checkbox: true, ..Field::text(name, label, value) }
     }
 
     /// A drop-down list. `choices` holds pairs of value and label. If `choices` is empty, the field is rendered as a

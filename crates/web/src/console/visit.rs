@@ -7,6 +7,7 @@ use std::time::Duration;
 use reeve_convert::people::People;
 use reeve_domain::access::role::Action;
 use reeve_proto::error::{self, Reason};
+use reeve_proto::review::{Accepted, SharedReview};
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -63,6 +64,8 @@ pub(super) struct Address {
 pub struct Visit {
     pub(super) address: Address,
     channel: GatewayChannel,
+    /// What the registry has said about the change that this request makes or tries.
+    pub(super) review: SharedReview,
     pub principal: v1::Principal,
     actions: Vec<String>,
     people: People,
@@ -107,9 +110,12 @@ impl Visit {
     pub(super) async fn begin(address: Address, channel: GatewayChannel) -> Result<Visit, Status> {
         let mut access = AccessServiceClient::new(channel.clone());
         let who = access.who_am_i(read(v1::WhoAmIRequest {})).await?.into_inner();
+        let accepted = Accepted::parse(address.parameters.get("accept").unwrap_or_default());
+        let review = SharedReview::default();
         let mut visit = Visit {
             address,
-            channel,
+            channel: channel.reviewed(&accepted, review.clone()),
+            review,
             principal: who.principal.unwrap_or_default(),
             actions: who.actions,
             people: People::default(),
@@ -264,6 +270,7 @@ impl Visit {
                 parameters: Parameters::parse(query.as_bytes()),
             },
             channel: crate::Gateway::new(axum::Router::new()).channel(caller),
+            review: SharedReview::default(),
             principal: v1::Principal::default(),
             people: People::default(),
             actions: allowed.map(|action| action.as_str().to_owned()).collect(),

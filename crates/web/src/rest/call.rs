@@ -14,12 +14,14 @@ use http::{HeaderValue, StatusCode};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use reeve_proto::error::{self, Reason};
+use serde::Serialize;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Status, Streaming};
 
 use super::error::ApiError;
 use super::json::AsJson;
+use super::review;
 use super::route::Route;
 use crate::gateway::GatewayChannel;
 
@@ -50,8 +52,12 @@ pub(super) async fn call(
             false => json_lines(route, stream),
         });
     }
-    let message = grpc.unary(request, path, codec).await?.into_inner();
-    let mut response = ([(CONTENT_TYPE, JSON)], line(&message)?).into_response();
+    let (metadata, message, _) = grpc.unary(request, path, codec).await?.into_parts();
+    let body = match review::to_json(&reeve_proto::review::of(&metadata)) {
+        Some(review) => line(&Reviewed { message: AsJson(&message), review }),
+        None => line(&AsJson(&message)),
+    };
+    let mut response = ([(CONTENT_TYPE, JSON)], body?).into_response();
     let header = |text: String| HeaderValue::try_from(text).ok();
     if let Some(etag) = text_in(&message, "tenant", "etag").and_then(|etag| header(format!("\"{etag}\""))) {
         response.headers_mut().insert(ETAG, etag);
@@ -74,8 +80,15 @@ fn text_in(message: &DynamicMessage, outer: &str, inner: &str) -> Option<String>
     inner.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
-fn line(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
-    let mut text = serde_json::to_vec(&AsJson(message)).map_err(internal)?;
+#[derive(Serialize)]
+struct Reviewed<'a> {
+    #[serde(flatten)]
+    message: AsJson<'a>,
+    review: serde_json::Value,
+}
+
+fn line(value: &impl Serialize) -> Result<Vec<u8>, Status> {
+    let mut text = serde_json::to_vec(value).map_err(internal)?;
     text.push(b'\n');
     Ok(text)
 }
@@ -84,7 +97,7 @@ fn line(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
 /// HTTP status has already been sent.
 fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Response {
     let lines = stream.map(move |item| {
-        let text = item.and_then(|message| line(&message));
+        let text = item.and_then(|message| line(&AsJson(&message)));
         let failed = |status| format!("{}\n", ApiError::of_call(route, status).to_json()).into_bytes();
         Ok::<_, Infallible>(text.unwrap_or_else(failed))
     });

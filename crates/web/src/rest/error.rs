@@ -19,6 +19,7 @@ pub(crate) struct ApiError {
     message: String,
     metadata: BTreeMap<String, String>,
     retry_after_seconds: Option<u64>,
+    review: Option<Box<Json>>,
 }
 
 impl From<Status> for ApiError {
@@ -30,6 +31,7 @@ impl From<Status> for ApiError {
             message: status.message().to_owned(),
             metadata: detail.metadata.into_iter().collect(),
             retry_after_seconds: detail.retry_after.map(|pause| pause.as_secs_f64().ceil() as u64),
+            review: super::review::to_json(&reeve_proto::review::of(status.metadata())).map(Box::new),
         }
     }
 }
@@ -56,12 +58,16 @@ impl ApiError {
     }
 
     pub(super) fn to_json(&self) -> Json {
-        json!({"error": {
+        let mut body = json!({"error": {
             "status": self.http.as_u16(),
             "reason": error::reason_name(self.reason),
             "message": self.message,
             "metadata": self.metadata,
-        }})
+        }});
+        if let Some(review) = &self.review {
+            body["review"] = Json::clone(review);
+        }
+        body
     }
 }
 

@@ -14,6 +14,7 @@ mod error;
 mod json;
 mod names;
 mod request;
+mod review;
 mod route;
 mod table;
 
@@ -36,6 +37,7 @@ use prost_reflect::{DynamicMessage, Value};
 use reeve_domain::TenantId;
 use reeve_domain::values::Slug;
 use reeve_proto::error::{self as grpc_error, Reason};
+use reeve_proto::review::{Accepted, accepting};
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::{Rpc, v1};
@@ -135,7 +137,9 @@ impl Transcoder {
 
         let reason = head.headers.get("reeve-audit-reason").map_or(&[][..], HeaderValue::as_bytes);
         let reason: Vec<u8> = percent_encoding::percent_decode(reason).collect();
-        let mut request = reeve_proto::audit_reason::with(tonic::Request::new(message), reason);
+        let request = reeve_proto::audit_reason::with(tonic::Request::new(message), reason);
+        let accepted = head.headers.get_all(review::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        let mut request = accepting(request, &Accepted::parse(&accepted.collect::<Vec<_>>().join(",")));
         let trace = head.headers.get("traceparent");
         if let Some(trace) = trace.and_then(|value| value.to_str().ok()?.parse().ok()) {
             request.metadata_mut().insert("traceparent", trace);

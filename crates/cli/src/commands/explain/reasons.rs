@@ -27,6 +27,12 @@ const REQUEST: &[(R, &str)] = &[
          the nodes, or omit the field.",
     ),
     (
+        R::ConsequencesNotAccepted,
+        "The change would do harm, such as lose data, so nothing was changed. The message describes each \
+         [consequence](consequences.md), and metadata `accept` lists the kinds that are not accepted. To go on, repeat the \
+         command with their flags, or the request with those kinds in `Reeve-Accept`.",
+    ),
+    (
         R::NotOffered,
         "This node does not implement the method. The method is misspelled, belongs to a later release, or is \
          disabled (`bench.empty`). A compressed request also gets this error; send it uncompressed. \

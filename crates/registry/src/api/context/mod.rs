@@ -1,5 +1,6 @@
 //! State and helpers that all gRPC handlers share, for admitting calls, reading and proposing.
 
+mod consequences;
 pub(super) mod operation_index;
 mod policies;
 pub(super) mod read_batch;
@@ -299,6 +300,7 @@ impl HandlerContext {
         intent: Intent,
     ) -> BoxFuture<'a, Result<ProposalOutcome, Status>> {
         Box::pin(async move {
+            self.check_accepted(call, &mut permit, &intent)?;
             let mut attempts = 1;
             let committed = loop {
                 self.check_policies(call, &mut permit, &intent).await?;
@@ -330,6 +332,7 @@ impl HandlerContext {
         intent: Intent,
         removal_permit: &RemovalPermit,
     ) -> Result<(), Status> {
+        self.check_accepted(call, &mut permit, &intent)?;
         self.check_policies(call, &mut permit, &intent).await?;
         let timeout = call.deadline.saturating_duration_since(Instant::now());
         let intent = intent.traced(call.trace_id.clone()).or_because(&call.reason);
@@ -359,10 +362,15 @@ impl HandlerContext {
             return self.propose(call, permit, intent).await;
         }
         let reading = self.read(call, ReadConsistency::Linearizable).await?;
-        // A dry run neither needs nor requests an approval.
-        permit.check_policies(&reading.state, call.rpc, intent.command())?;
+        // A dry run says whether the change needs an approval, but does not request one.
+        let need = permit.check_policies(&reading.state, call.rpc, intent.command())?;
+        let review = v1::Review {
+            approval_policy: need.map(|need| need.policy.to_string()).unwrap_or_default(),
+            ..v1::Review::new(intent.consequences(), &call.accepted)
+        };
         let (state, applied) = policy::dry_run(permit, intent, &reading.state);
         let answer = applied.outcome.map_err(|refusal| refused(call.rpc, &refusal, &state))?;
+        call.review.add(review);
         let published = PublishedState { state, applied_index: 0 };
         Ok(ProposalOutcome { answer, revision: applied.revision, state: StateView(Arc::new(published)) })
     }

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use reeve_domain::access::role::Action;
 use reeve_pki::{Peer, network};
 use reeve_proto::error::{self, Reason};
+use reeve_proto::review::{self, Accepted, SharedReview};
 use reeve_proto::{Rpc, audit_reason};
 use reeve_web::{Credential, WebCaller};
 use tokio::time::Instant;
@@ -58,6 +59,10 @@ pub(crate) struct AdmittedCall {
     /// The caller's reason for a write, from the gRPC metadata. The reason goes into the audit record and is shown to
     /// approvers.
     pub reason: String,
+    /// The kinds of consequences that the caller accepts.
+    pub accepted: Accepted,
+    /// What the handler has found that the change needs. It is sent in the response's metadata.
+    pub review: SharedReview,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
     /// The encoded request, if the call is a write. An approval is bound to the content of this request.
@@ -100,12 +105,16 @@ pub(crate) async fn admission_middleware(
     }
     let (response, code) = match admit(&ctx, call).await {
         Ok((call, mut permit)) => {
+            let review = call.review.clone();
             request.extensions_mut().insert(call);
             if Mutant::HeavyCalls.is_planted() {
                 std::thread::sleep(HEAVY);
             }
             let response = serve(&ctx, rpc, permit.let_in(request), next).await;
-            let response = with_error_details(response.unwrap_or_else(Status::into_http));
+            let mut response = with_error_details(response.unwrap_or_else(Status::into_http));
+            if let Some(metadata) = review.metadata() {
+                response.headers_mut().extend(metadata.into_headers());
+            }
             let code = code_of(response.headers());
             (permit.hold(response), code)
         }
@@ -217,12 +226,17 @@ fn call(rpc: Rpc, request: &Request) -> Result<(AdmittedCall, Credential), Denie
             (Some(peer), None) => (Caller::of(peer), Credential::None),
             (None, None) => return Err(Denied::NoIdentity),
         };
+    let accepted =
+        request.headers().get_all(review::ACCEPT_KEY).iter().filter_map(|value| value.to_str().ok());
     let call = AdmittedCall {
         rpc,
         caller,
         deadline: Instant::now() + call_timeout(rpc, request.headers()),
         trace_id: trace_id(request.headers()),
         reason: String::new(),
+        accepted: Accepted::parse(&accepted.collect::<Vec<_>>().join(",")),
+        // The console calls in process, and reads the review without waiting for the metadata.
+        review: request.extensions().get::<SharedReview>().cloned().unwrap_or_default(),
         is_forwarded: false,
         message: None,
     };

@@ -10,8 +10,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use prost::Message;
 use reeve_convert as convert;
-use reeve_domain::NodeId;
+use reeve_domain::cluster::version::RELEASE_0_5;
+use reeve_domain::{NodeId, State};
 use reeve_proto::error::{self, Reason};
+use reeve_proto::review::{Accepted, SharedReview};
 use reeve_proto::v1::cluster_service_server::ClusterService;
 use reeve_proto::v1::integrity_service_server::IntegrityService;
 use reeve_proto::v1::tenant_service_server::TenantService;
@@ -91,7 +93,14 @@ impl HandlerContext {
         }
         let request = self.forwarded_request(call, wire)?;
         let answer: BoxFuture<'_, _> = Box::pin(ask_leader(&self.node.consensus, &request));
-        match answer.await {
+        let answer = answer.await.map(|answer| match answer {
+            LeaderResponse::Reviewed(review, answer) => {
+                call.review.add(v1::Review::decode(review.as_slice()).unwrap_or_default());
+                *answer
+            }
+            answer => answer,
+        });
+        match answer {
             Ok(LeaderResponse::Carried(answer)) => {
                 let answer = A::decode(answer.as_slice());
                 answer.map_err(|error| status::internal("decoding the leader's response", &error))
@@ -111,6 +120,7 @@ impl HandlerContext {
             patience_ms: timeout.min(TIMEOUT_MAX).as_millis() as u64,
             trace_id: call.trace_id.clone(),
             reason: call.reason.clone(),
+            accepted: if forwards_reviews(&self.state()) { call.accepted.to_string() } else { String::new() },
         }))
     }
 
@@ -139,6 +149,11 @@ impl HandlerContext {
     }
 }
 
+/// Whether every node can read acceptances and reviews in forwarded calls.
+fn forwards_reviews(state: &State) -> bool {
+    state.cluster.version >= RELEASE_0_5
+}
+
 /// Runs on the leader, and executes the calls that other nodes forward to it.
 pub struct ForwardedCallExecutor {
     cluster: ClusterHandler,
@@ -153,9 +168,24 @@ impl ForwardedCallExecutor {
 
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
+    async fn carry(&self, forwarded: ForwardedCall) -> LeaderResponse {
+        let review = SharedReview::default();
+        let response = match self.execute(forwarded, review.clone()).await {
+            Ok(answer) => LeaderResponse::Carried(answer),
+            Err(status) => LeaderResponse::Failed(status.into()),
+        };
+        let review = review.take();
+        match review.is_empty() || !forwards_reviews(&self.cluster.ctx.state()) {
+            true => response,
+            false => LeaderResponse::Reviewed(review.encode_to_vec(), Box::new(response)),
+        }
+    }
+}
+
+impl ForwardedCallExecutor {
     /// Executes a forwarded call. As with a forwarded proposal, the leader trusts the forwarding node to identify the
     /// caller. The leader checks everything else itself.
-    async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
+    async fn execute(&self, forwarded: ForwardedCall, review: SharedReview) -> Result<Vec<u8>, Status> {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
         let caller = policy::read_caller(&forwarded.caller).map_err(|refusal| convert::refusal(&refusal))?;
@@ -166,6 +196,8 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             deadline: Instant::now() + timeout,
             trace_id: forwarded.trace_id.clone(),
             reason: forwarded.reason.clone(),
+            accepted: Accepted::parse(&forwarded.accepted),
+            review,
             is_forwarded: true,
             message: Some(forwarded.message.clone().into()),
         };
@@ -329,6 +361,7 @@ mod tests {
             patience_ms: 0,
             trace_id: String::new(),
             reason: String::new(),
+            accepted: String::new(),
         };
         let known = wire.encode_to_vec();
         assert_eq!(read::<v1::RemoveNodeRequest>(rpc, &forwarded(known.clone())).unwrap(), wire);

@@ -8,6 +8,7 @@ mod alert;
 mod application;
 mod approval;
 mod base_backups;
+mod consequences;
 mod group;
 mod maintenance;
 mod moving;
@@ -273,7 +274,10 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     let unchanged =
         markup::paragraph(visit.t("The registry has checked this change. Nothing has been changed yet."));
     body.push(markup::section(visit.t("Dry run"), passed, join([unchanged, markup::facts(outcome.facts)])));
+    let review = visit.review.get();
+    body.push(consequences::section(visit, &review));
     let mut words: Vec<String> = std::iter::once("reeve".to_owned()).chain(outcome.command).collect();
+    consequences::add_flags(&mut words, &review);
     if !words.iter().any(|word| word.starts_with("--reason")) {
         words.extend(arguments(&[], &[("--reason", visit.field("reason"))]));
     }
@@ -293,14 +297,17 @@ fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
         true => visit.field("request_id").to_owned(),
         false => new_request_id(),
     };
-    page_of(dialog, status, vec![page::refusal(failed), confirmation(visit, dialog, &request_id)])
+    let found = consequences::section(visit, &visit.review.get());
+    page_of(dialog, status, vec![page::refusal(failed), found, confirmation(visit, dialog, &request_id)])
 }
 
 fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
     let mut fields: Vec<Field> = dialog.fields.iter().map(Field::to_hidden).collect();
     fields.push(dialog.subject_field());
     fields.push(Field::hidden("request_id", request_id));
-    let mut emphasis = Emphasis::Primary;
+    let review = visit.review.get();
+    fields.push(consequences::field(visit, &review));
+    let mut emphasis = if review.consequences.is_empty() { Emphasis::Primary } else { Emphasis::Danger };
     if let Some(name) = &dialog.name_to_type {
         if !dialog.fields.iter().any(|field| field.is_named("reason")) {
             fields.push(reason_field(visit));

@@ -15,6 +15,7 @@ Manages a fleet of PostgreSQL servers with one database per tenant. Any registry
 
 - **Authentication.** Send `Authorization: Bearer TOKEN`, with a token from `reeve token create`.
 - **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe. A `Reeve-Audit-Reason` header, in percent-encoded UTF-8, goes into the audit log and to approvers. A retry with the same key normally gets the saved response, but a response with a new secret, such as a join token, is never sent twice.
+- **Consequences.** A change that would do harm fails with `CONSEQUENCES_NOT_ACCEPTED`, unless the header `Reeve-Accept` lists the kind of each consequence. That error, and a dry run, have the field `review`, which lists the consequences and says whether the change needs an approval.
 - **Operations.** A change that takes time returns 202 and an operation, which you can poll, wait for or watch.
 - **Lists.** Send `next_page_token` as `page_token` until it is empty.
 - **Compatibility.** Later releases add routes, fields and enum values. Ignore any that you do not recognize.";
@@ -93,7 +94,15 @@ pub fn openapi() -> Json {
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Json {
     let outside_body = route.parameters.iter().filter(|known| known.place != Place::Body);
-    let parameters: Vec<Json> = outside_body.map(|known| parameter(route, known, schemas)).collect();
+    let mut parameters: Vec<Json> = outside_body.map(|known| parameter(route, known, schemas)).collect();
+    if route.call.input().get_field_by_name("validate_only").is_some() {
+        let description =
+            "The kinds of consequences that you accept, separated by commas. A dry run lists them.";
+        let name = crate::rest::review::ACCEPT;
+        parameters.push(
+            json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}}),
+        );
+    }
     let mut operation = json!({
         "operationId": operation_id(route),
         "tags": [text::tag(route.call.parent_service())],
@@ -237,11 +246,14 @@ fn error_schema(schemas: &mut Schemas) -> Json {
     let mut reason = reasons.map_or_else(|| json!({}), |reasons| schemas.enumeration(&reasons));
     reason["description"] = "A stable code for programs. `reeve explain REASON` says what to do.".into();
     let metadata = "What the error is about, such as the `field` or the `operation`.";
+    let review = POOL.get_message_by_name("reeve.v1.Review");
+    let mut review = review.map_or_else(|| json!({}), |review| schemas.message(&review));
+    review["description"] = "The consequences that the change would have.".into();
     json!({
         "type": "object",
         "description": "The body of every error.",
         "required": ["error"],
-        "properties": {"error": {
+        "properties": {"review": review, "error": {
             "type": "object",
             "description": "What went wrong.",
             "required": ["status", "reason", "message", "metadata"],

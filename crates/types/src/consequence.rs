@@ -1,0 +1,135 @@
+//! Consequences: harm that a change would do, which the caller must accept before the change is made.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+/// How many names a description lists.
+const NAMES_MAX: usize = 5;
+
+macro_rules! kinds {
+    ($($variant:ident: $name:literal, $flag:literal, $meaning:literal;)*) => {
+        /// A kind of consequence. A caller accepts kinds by name.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Kind {
+            $(#[doc = $meaning] $variant,)*
+        }
+
+        impl Kind {
+            pub const ALL: &[Kind] = &[$(Kind::$variant),*];
+
+            /// The name in the API.
+            pub fn name(self) -> &'static str {
+                match self { $(Kind::$variant => $name,)* }
+            }
+
+            /// The flag that accepts it on the command line, without the dashes. Kinds may share a flag.
+            pub fn flag(self) -> &'static str {
+                match self { $(Kind::$variant => $flag,)* }
+            }
+
+            /// One sentence for the flag's help and for the manual.
+            pub fn meaning(self) -> &'static str {
+                match self { $(Kind::$variant => $meaning,)* }
+            }
+        }
+    };
+}
+
+kinds! {
+    DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
+    NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
+    NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
+    MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
+}
+
+impl Kind {
+    pub fn from_name(name: &str) -> Option<Kind> {
+        Kind::ALL.iter().copied().find(|kind| kind.name().eq_ignore_ascii_case(name))
+    }
+
+    pub fn because(self, description: impl Into<String>) -> Consequence {
+        Consequence { kind: self, description: description.into() }
+    }
+}
+
+/// One consequence of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Consequence {
+    pub kind: Kind,
+    /// What would happen, with names and counts. It holds no tenant data, and names no flag.
+    pub description: String,
+}
+
+/// The kinds that a caller accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accepted(BTreeSet<Kind>);
+
+impl Accepted {
+    /// Reads names that are separated by commas. An unknown name accepts nothing: it may belong to a later release.
+    pub fn parse(names: &str) -> Accepted {
+        names.split(',').filter_map(|name| Kind::from_name(name.trim())).collect()
+    }
+
+    pub fn contains(&self, kind: Kind) -> bool {
+        self.0.contains(&kind)
+    }
+
+    pub fn insert(&mut self, kind: Kind) {
+        self.0.insert(kind);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The flags that accept these kinds, with their dashes.
+    pub fn flags(&self) -> Vec<String> {
+        let flags: BTreeSet<&str> = self.0.iter().map(|kind| kind.flag()).collect();
+        flags.into_iter().map(|flag| format!("--{flag}")).collect()
+    }
+}
+
+impl FromIterator<Kind> for Accepted {
+    fn from_iter<I: IntoIterator<Item = Kind>>(kinds: I) -> Accepted {
+        Accepted(kinds.into_iter().collect())
+    }
+}
+
+/// The form that [`Accepted::parse`] reads.
+impl Display for Accepted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(","))
+    }
+}
+
+/// Lists the first few names for a description, and counts the rest: `a, b, c, d, e and 12 more`.
+pub fn some_names(names: impl IntoIterator<Item = impl Display>) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<String> = names.by_ref().take(NAMES_MAX).map(|name| name.to_string()).collect();
+    match names.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_are_read_back() {
+        let all: Accepted = Kind::ALL.iter().copied().collect();
+        assert_eq!(Accepted::parse(&all.to_string()), all);
+    }
+
+    #[test]
+    fn case_and_spaces_are_ignored_and_an_unknown_name_accepts_nothing() {
+        assert_eq!(Accepted::parse(" No_Backup , all,*,data_loss").to_string(), "data_loss,no_backup");
+    }
+
+    #[test]
+    fn a_long_list_of_names_is_counted() {
+        assert_eq!(some_names(1..=5), "1, 2, 3, 4, 5");
+        assert_eq!(some_names(1..=7), "1, 2, 3, 4, 5 and 2 more");
+    }
+}

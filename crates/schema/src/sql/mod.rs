@@ -8,6 +8,7 @@ pub mod lexer;
 mod lint;
 mod redact;
 mod refusals;
+mod removals;
 mod role_names;
 mod role_text;
 mod split;
@@ -18,6 +19,7 @@ mod units;
 pub use self::column_options::without_internal_options;
 pub use self::lint::{Harm, Warning, lint};
 pub use self::redact::redact;
+pub use self::removals::{Container, Removal};
 pub use self::role_names::{Mapped, RoleNote, map_roles};
 pub use self::squawk::syntax_errors;
 pub use self::units::{Interruption, Unit};
@@ -63,6 +65,8 @@ pub struct Statement {
     pub action: Action,
     /// The path of the callback file, if the statement was added to this script from a callback.
     pub callback: Option<String>,
+    /// The values that the statement removes. Empty if a comment in the file accepts their loss.
+    pub removes: Vec<Removal>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +93,7 @@ pub struct Extension {
 
 impl Statement {
     pub(crate) fn execute(line: u32, sql: &str) -> Statement {
-        Statement { line, sql: sql.to_owned(), action: Action::Execute, callback: None }
+        Statement { line, sql: sql.to_owned(), action: Action::Execute, callback: None, removes: Vec::new() }
     }
 }
 
@@ -200,6 +204,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
         }
     }
     problems.finish()?;
+    removals::mark(&mut statements, section);
     let script = transactions.finish(path, statements, section.no_transaction)?;
     Ok(Script { role_notes, ..script })
 }

@@ -7,6 +7,7 @@ mod history;
 mod lint;
 mod properties;
 mod refusals;
+mod removals;
 mod roles;
 mod statements;
 mod storage;

@@ -38,6 +38,7 @@ pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate
             .tenants
             .get(&operation.tenant)
             .is_some_and(|tenant| tenant.schema.applied != task.from),
+        protect_values: task.protects_values(state),
     }
 }
 

@@ -96,6 +96,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             target_version: task.target,
             lock_timeout: Some(time::duration(std::time::Duration::from_millis(task.locks.timeout_ms))),
             extensions: Vec::new(),
+            protect_values: task.protects_values(state),
         }),
         (Task::Template(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
             client: operation.actor.clone(),

@@ -77,6 +77,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
             ),
             tenant,
             locks: LockRetry::new(hosting.server(), tenant, limits, &report),
+            protects_values: order.protect_values,
         },
         lines: Vec::new(),
     };

@@ -15,6 +15,7 @@ use reeve_database::cdc::polling;
 use reeve_database::identifiers::{Ident, RoleSuffix, tenants_own};
 use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
+use reeve_database::schema::data_loss::{self, Inventory};
 use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::schema::migration::rollout::NO_RUNNER;
@@ -47,10 +48,14 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     if target > 0 && version >= target {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
     }
+    let template = channel.templates.as_ref().and_then(|templates| templates.at(target));
+    if let Some(dump) = template.filter(|_| order.protect_values) {
+        data_loss::protect_from_tool(context.hosting.server(), &context.tenant.id, &dump.file).await?;
+    }
     create_extensions(context, &order.extensions).await?;
     // The channel may have a template, a dump of the target version's schema. The template shows which extensions the
     // command needs.
-    let template = Vec::from_iter(channel.templates.as_ref().and_then(|templates| templates.at(target)));
+    let template = Vec::from_iter(template);
     extensions::prepare(
         context.hosting.server(),
         &context.tenant.id,
@@ -95,6 +100,10 @@ async fn migrate(
     mut tunnel: Tunnel,
 ) -> Result<Proof, Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
+    let before = match order.target_version {
+        0 => Some(Inventory::read(hosting.server(), tenant).await?),
+        _ => None,
+    };
     let sessions = match lend_login(context, order, &mut tunnel).await {
         Ok(sessions) => sessions,
         Err(error) => {
@@ -117,11 +126,13 @@ async fn migrate(
         "the login is disabled, and the grants are refreshed".to_owned(),
     ];
     lines.extend(isolation.lines);
-    if order.target_version > 0 {
+    let Some(before) = before else {
         let version = record(context, channel, order.target_version as usize).await?;
         return Ok(proof(channel, version, true, lines));
-    }
-    let dump = template::dump(hosting.server(), tenant).await?;
+    };
+    let mut dump = template::dump(hosting.server(), tenant).await?;
+    let after = Inventory::read(hosting.server(), tenant).await?;
+    dump.extend(before.notes_on_drops(&after).into_bytes());
     for piece in dump.chunks(FRAME_BYTES_MAX) {
         tunnel.send(piece).await;
     }

@@ -13,6 +13,7 @@ mod adoption;
 mod adoption_plan;
 mod advice;
 mod checks;
+mod data_loss;
 mod errors;
 mod history;
 mod limits;
@@ -228,6 +229,11 @@ async fn sync(
             if let Some(asked) = question.adoption.clone() {
                 let adoptions = adoptions.clone();
                 answering.spawn(async move { (question.id, adoptions.answer(asked).await) });
+                continue;
+            }
+            if let Some(asked) = question.data_loss.clone() {
+                let hosting = hosting.clone();
+                answering.spawn(async move { (question.id, data_loss::answer(hosting, asked).await) });
                 continue;
             }
             if question.history {

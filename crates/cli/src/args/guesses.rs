@@ -214,6 +214,7 @@ fn noun_first(path: &str, command: &Command, verb: &str, noun: &str) -> Option<S
 /// The tip for a common flag of other tools, such as `--yes`, that users may try on any command.
 fn flag_tip(command: &Command, flag: &str) -> Option<String> {
     let find = |long: &str| command.get_arguments().find(|arg| arg.get_long() == Some(long));
+    let has_alias_yes = |arg: &clap::Arg| arg.get_all_aliases().is_some_and(|all| all.contains(&"yes"));
     let takes_tenant = command.get_positionals().any(|arg| arg.get_id() == "tenant");
     let tip = match (flag, find("confirm")) {
         ("--yes" | "-y" | "--force" | "-f", Some(confirm)) => {
@@ -221,7 +222,7 @@ fn flag_tip(command: &Command, flag: &str) -> Option<String> {
             let name = name.map_or("NAME", |name| name.as_str());
             return Some(format!("{flag} does not confirm this command; use '--confirm {name}'"));
         }
-        ("-y", None) if find("yes").is_some() => "use '--yes'",
+        ("-y", None) if find("yes").is_some() || command.get_arguments().any(has_alias_yes) => "use '--yes'",
         ("--yes" | "-y", None) if command.is_subcommand_required_set() => {
             "leave it out; a destructive command takes '--confirm NAME' after its verb"
         }

@@ -49,6 +49,8 @@ pub struct LiveRunner<'a> {
     pub runner: Runner<'a>,
     pub tenant: &'a TenantId,
     pub locks: LockRetry<'a>,
+    /// Whether a statement that would remove values fails instead.
+    pub protects_values: bool,
 }
 
 impl LiveRunner<'_> {
@@ -94,6 +96,7 @@ impl LiveRunner<'_> {
             }
         }
         self.reset().await?;
+        self.protect_values_ahead(change).await?;
         let checkpoint = Checkpoint::new(change.version, change.down.is_some(), &change.file().path);
         self.execute(&format!(
             "{}; REVOKE INSERT, UPDATE, DELETE ON _reeve.migration_progress FROM {}",
@@ -180,6 +183,27 @@ impl LiveRunner<'_> {
         }
         self.locks.succeeded();
         self.reset().await
+    }
+
+    /// Checks all statements of a file before its first unit commits, so that a refusal does not leave the file
+    /// half-applied.
+    async fn protect_values_ahead(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        for statement in &change.script().statements {
+            if !self.protects_values || statement.removes.is_empty() {
+                continue;
+            }
+            loop {
+                let began = Instant::now();
+                self.execute("BEGIN").await?;
+                match self.runner.protect_values(change.file(), statement).await {
+                    Ok(()) => break,
+                    Err(error) => self.roll_back_and_wait(error, began).await?,
+                }
+            }
+            self.locks.succeeded();
+            self.execute("ROLLBACK").await?;
+        }
+        Ok(())
     }
 
     async fn apply_units(&mut self, change: &Change<'_>, mut checkpoint: Checkpoint) -> Result<(), Error> {
@@ -276,6 +300,9 @@ impl LiveRunner<'_> {
     /// Runs statements inside a transaction.
     async fn run_all(&mut self, change: &Change<'_>, statements: &[Statement]) -> Result<(), Error> {
         for statement in statements {
+            if self.protects_values {
+                self.runner.protect_values(change.file(), statement).await?;
+            }
             let may_fail = matches!(statement.action, Action::Optional | Action::CreateExtension(_))
                 || statement.created_schema().is_some();
             if may_fail {

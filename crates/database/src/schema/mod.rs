@@ -6,6 +6,7 @@
 pub mod audited_tables;
 pub mod baseline;
 pub mod checkpoint;
+pub mod data_loss;
 pub mod extensions;
 mod failure;
 pub mod ledger;

@@ -107,7 +107,9 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     if state.schemas.get(&order.channel).is_some_and(has_work) {
         channel.repeatables_changed = Some(at);
     }
-    state.schemas.insert(order.channel.clone(), Arc::new(channel));
+    if let Some(before) = state.schemas.insert(order.channel.clone(), Arc::new(channel)) {
+        rollout::files_pushed(state, &order.channel, &before);
+    }
     rollout::channel_replaced(state, &order.channel);
     chunk::update_references(state, at);
     Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))

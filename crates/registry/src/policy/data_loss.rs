@@ -11,7 +11,7 @@ use reeve_domain::schema::migration::migrate::Migrate;
 use reeve_domain::schema::migration::rollout::{self, Rollout};
 use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::options::Options;
-use reeve_domain::schema::{Channel, Migration, Push};
+use reeve_domain::schema::{Channel, File, Migration, Push};
 use reeve_domain::{State, Tenant};
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Kind, callbacks, chunks};
@@ -118,14 +118,9 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         return known.clone();
     }
     let path = &migration.file.path;
-    let stored = migration
-        .file
-        .chunks
-        .iter()
-        .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()).filter(|bytes| !bytes.is_empty()));
     // Chunks can be missing or empty only in the dry run of a push. A real push is refused if a chunk is missing.
-    let stored = stored.collect::<Option<_>>()?;
-    let found = match parse(rules, kind, migration, stored) {
+    stored(state, &migration.file)?;
+    let found = match parse(state, rules, kind, migration, None) {
         Some(parsed) => parsed
             .up
             .data_loss()
@@ -155,19 +150,34 @@ fn objects(dropped: &[String]) -> String {
     format!(" [{}]", named.join(", "))
 }
 
+/// Parses a version with its down script. `None` if the version is too large or malformed.
+pub fn version(state: &State, channel: &Channel, version: &Migration) -> Option<reeve_schema::Migration> {
+    let down_file = version.down_file.as_ref().and_then(|file| read(state, file));
+    parse(state, (&channel.layout, channel.options()), Kind::Version, version, down_file)
+}
+
+/// A file's content. `None` if the file is too large, or is not stored.
+pub fn read(state: &State, file: &File) -> Option<reeve_schema::File> {
+    let packed = stored(state, file).filter(|_| file.size_bytes <= FILE_BYTES_MAX)?;
+    let bytes = chunks::unpack(packed).ok().filter(|bytes| bytes.len() as u64 <= FILE_BYTES_MAX)?;
+    Some(reeve_schema::File { path: file.path.clone(), bytes })
+}
+
+fn stored<'a>(state: &'a State, file: &File) -> Option<Vec<&'a [u8]>> {
+    let chunks = file.chunks.iter();
+    chunks
+        .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()).filter(|bytes| !bytes.is_empty()))
+        .collect()
+}
+
 fn parse(
+    state: &State,
     rules: Rules<'_>,
     kind: Kind,
     migration: &Migration,
-    stored: Vec<&[u8]>,
+    down_file: Option<reeve_schema::File>,
 ) -> Option<reeve_schema::Migration> {
-    if migration.file.size_bytes > FILE_BYTES_MAX {
-        return None;
-    }
-    let file = reeve_schema::File {
-        path: migration.file.path.clone(),
-        bytes: chunks::unpack(stored).ok().filter(|bytes| bytes.len() as u64 <= FILE_BYTES_MAX)?,
-    };
+    let file = read(state, &migration.file)?;
     let (layout, options) = rules;
     let roles = RoleMap::new(options.into_iter().flat_map(|options| &options.roles));
     reeve_schema::Migration::parse_with(
@@ -176,7 +186,7 @@ fn parse(
         kind,
         migration.name.clone(),
         file,
-        None,
+        down_file,
     )
     .ok()
 }

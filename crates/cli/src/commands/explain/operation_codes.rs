@@ -178,6 +178,13 @@ pub(super) const CODES: &[Row] = &[
         "End that transaction or wait for it, then migrate the tenant or resume the rollout.",
     ),
     (
+        "DATA_LOSS",
+        "A migration would drop a table or column that holds values, so it stopped before that statement. \
+         The message names the table or column.",
+        "Correct the file so that it keeps the values. To drop them, migrate the tenant or resume the rollout with \
+         `--accept-data-loss`.",
+    ),
+    (
         "HALF_APPLIED",
         "A migration file that runs without a transaction stopped after some of its statements had \
          committed. The tenant is between two versions.",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reeve_client::v1;
 use reeve_client::v1::rollout::State;
+use reeve_domain::schema::migration::data_loss::DATA_LOSS;
 use tokio::time::Instant;
 
 use super::View;
@@ -74,6 +75,16 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
     });
     let failure = match rollout.state() {
         State::Done | State::RolledBack if failed == 0 => return Ok(()),
+        State::Paused if rollout.tenants.iter().any(|tenant| tenant.code == DATA_LOSS) => {
+            let fix = match rollout.exec {
+                true => "to drop the values, run the same `reeve rollout exec` command with --accept-data-loss".to_owned(),
+                false => format!(
+                    "to drop the values, run `reeve rollout resume {id} --accept-data-loss`. To keep them, correct \
+                     the file with `reeve schema push {channel} DIR --repair`, and resume"
+                ),
+            };
+            Failure::new(Exit::NeedsPerson, format!("{id} is paused"), &rollout.detail).fix(fix)
+        }
         State::Paused if failed == 0 && rollout.max_errors.is_some() => {
             let resume = match rollout.exec {
                 true => "run the same `reeve rollout exec` command again".to_owned(),

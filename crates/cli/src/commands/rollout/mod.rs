@@ -73,14 +73,14 @@ enum Verb {
     Abort(Target),
     /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
-        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nThis command lists the down scripts and the data that they drop. On a terminal, it then asks for confirmation. After the rollback, new tenants get the earlier version, even if you push a newer version. This lasts until a rollout finishes with most tenants at a later version."
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --accept-data-loss --wait\n\nThis command lists the down scripts and the data that they drop. On a terminal, it then asks for confirmation; a script needs --accept-data-loss. After the rollback, new tenants get the earlier version, even if you push a newer version. This lasts until a rollout finishes with most tenants at a later version."
     )]
     Rollback {
         #[command(flatten)]
         target: Target,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
+        /// Accept that what the down scripts drop is lost
+        #[arg(long, visible_alias = "yes")]
+        accept_data_loss: bool,
         /// Show the rollout's progress until it ends or pauses
         #[arg(long)]
         wait: bool,
@@ -119,14 +119,14 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
             manage(session, target, request, "resumed", wait).await
         }
         Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
-        Verb::Rollback { mut target, yes, wait } => {
-            let asks = !yes && !target.trial.dry_run && question::can_ask();
-            match confirm_rollback(session, &target, asks).await {
-                // Roll back exactly the rollout that the user confirmed. A channel's name selects the latest rollout,
-                // and a newer one may have started while the prompt was open.
+        Verb::Rollback { mut target, accept_data_loss, wait } => {
+            let asks = !accept_data_loss && !target.trial.dry_run && question::can_ask();
+            match list_down_scripts(session, &target).await {
+                // Roll back exactly the rollout that was listed. A channel's name selects the latest rollout,
+                // and a newer one may start while the prompt is open.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // Without a prompt, `confirm_rollback` only prints information, so ignore its error. The real request
+                // Without a prompt, `list_down_scripts` only prints information, so ignore its error. The real request
                 // below normally reports the same error. But if the user repeats a successful rollback with the same
                 // request id, the real request must succeed.
                 _ => {}
@@ -136,9 +136,8 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Lists the down scripts that a rollback would run, and asks for confirmation if `asks` is set. Returns the rollout's
-/// id.
-async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Result<String, Failure> {
+/// Lists the down scripts that a rollback would run. Returns the rollout's id.
+async fn list_down_scripts(session: &Session, target: &Target) -> Result<String, Failure> {
     const STAYS: &str = "the rollout was not rolled back";
     let request = v1::ManageRolloutRequest {
         request_id: session.request_id(),
@@ -160,7 +159,7 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
     let scripts = schema::way_back::down_scripts(session, &versions, numbers).await;
     let heading =
         format!("The tenants of {} go back to the versions they had before {}", planned.channel, planned.id);
-    schema::way_back::confirm(session, &versions, &heading, &scripts, asks, STAYS)?;
+    schema::way_back::list(session, &versions, &heading, &scripts);
     Ok(planned.id)
 }
 

@@ -1,4 +1,4 @@
-//! Lists the down scripts and what they drop, and asks for confirmation before a downgrade.
+//! Lists the down scripts and what they drop before a downgrade.
 
 use reeve_client::v1;
 use reeve_schema::{Kind, Layout, Migration, Script, callbacks};
@@ -6,8 +6,6 @@ use serde::Serialize;
 
 use super::Versions;
 use super::show::download_file;
-use crate::args::question;
-use crate::failure::Failure;
 use crate::session::Session;
 
 /// One version's down script.
@@ -60,16 +58,8 @@ async fn drops(
     parse().map_err(|error| error.to_string())
 }
 
-/// Lists the scripts and what they drop. If `may_ask` is set, a user at a terminal must confirm. `stays` is the error
-/// message if the user declines.
-pub(crate) fn confirm(
-    session: &Session,
-    versions: &Versions,
-    heading: &str,
-    scripts: &[DownScript],
-    may_ask: bool,
-    stays: &str,
-) -> Result<(), Failure> {
+/// Lists the scripts and all that they drop. The registry's consequence names only the first few objects.
+pub(crate) fn list(session: &Session, versions: &Versions, heading: &str, scripts: &[DownScript]) {
     let mut text = match scripts {
         [] => format!("{heading}. No down script has to run."),
         _ => format!("{heading}. Down scripts, in order:"),
@@ -88,12 +78,5 @@ pub(crate) fn confirm(
              They all run again with the next migration forward.",
         );
     }
-    if !may_ask || !question::can_ask() {
-        session.say(&text);
-        return Ok(());
-    }
-    match question::ask(&format!("{text}\nGo back? [y/N]")).as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::usage(stays, "you did not answer yes")),
-    }
+    session.say(&text);
 }

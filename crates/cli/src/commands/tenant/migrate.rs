@@ -2,6 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1::{self, HalfAppliedAction};
+use reeve_proto::review::{self, Kind};
 use serde::Serialize;
 
 use super::get;
@@ -18,7 +19,7 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Migrate a tenant to another schema version while it stays in use
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n\nMigrating to an earlier version runs down scripts. The command first lists those scripts and the objects that they drop, and on a terminal it asks you to confirm. To migrate every tenant of a channel, use `reeve rollout start`."
+    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n\nMigrating to an earlier version runs down scripts. The command first lists those scripts and the objects that they drop, and on a terminal it asks you to confirm. A script needs --accept-data-loss for that, and for a file that drops values. To migrate every tenant of a channel, use `reeve rollout start`."
 )]
 pub struct Migrate {
     /// The tenant's id or slug
@@ -38,7 +39,7 @@ pub struct Migrate {
     /// Forget a half-applied file, after you undid it by hand
     #[arg(long, group = "repair")]
     mark_undone: bool,
-    /// Do not ask for confirmation before migrating to an earlier version
+    /// Like --accept-data-loss, but only for migrating to an earlier version
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -103,17 +104,19 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         Some(number) => number < policy.applied_version,
         None => !request.version.is_empty(),
     };
-    if may_go_back {
+    let mut accepts = false;
+    if may_go_back || (args.yes && args.retry) {
         let trial = v1::MigrateTenantRequest { validate_only: true, ..request.clone() };
-        let planned = send(session, trial, &not_migrated).await?;
+        let planned = send(session, trial, false, &not_migrated).await?;
         let (from, to) = (planned.from_version, planned.to_version);
+        accepts = args.yes && to < from;
         scripts = way_back::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
         if !scripts.is_empty() && !args.trial.dry_run {
             let heading = format!("{slug} goes back from {} to {}", versions.label(from), versions.label(to));
-            way_back::confirm(session, &versions, &heading, &scripts, !args.yes, &not_migrated)?;
+            way_back::list(session, &versions, &heading, &scripts);
         }
     }
-    let response = send(session, request, &not_migrated).await?;
+    let response = send(session, request, accepts, &not_migrated).await?;
     let (from, to) = (response.from_version, response.to_version);
     if args.trial.dry_run {
         let would = match from == to {
@@ -142,9 +145,14 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
 async fn send(
     session: &Session,
     request: v1::MigrateTenantRequest,
+    accepts_data_loss: bool,
     stays: &str,
 ) -> Result<v1::MigrateTenantResponse, Failure> {
-    let response = session.api()?.migrations().migrate_tenant(session.ask(request)).await;
+    let mut request = session.ask(request);
+    if accepts_data_loss {
+        request = review::accepting(request, &[Kind::DataLoss].into_iter().collect());
+    }
+    let response = session.api()?.migrations().migrate_tenant(request).await;
     Ok(response.map_err(|status| schema::refused(status, stays))?.into_inner())
 }
 

@@ -168,7 +168,14 @@ async fn manages_a_rollout(admin: &Person<'_>) -> Result<()> {
     until("the canary", TIMEOUT, async || admin.sees("/rollouts", 200, &["1 of 2 done"]).await.map(Some))
         .await?;
     admin.changes("/rollouts/clinic/pause", &[], "", &["New state paused"]).await?;
-    admin.changes("/rollouts/clinic/rollback", &[], "clinic", &["Versions to undo 2"]).await?;
+    admin
+        .changes(
+            "/rollouts/clinic/rollback",
+            &[],
+            "clinic",
+            &["Versions to undo 2", "what they drop is lost"],
+        )
+        .await?;
     until("the rollback", TIMEOUT, async || admin.sees("/rollouts", 200, &["rolled back"]).await.map(Some))
         .await
         .map(drop)

@@ -94,7 +94,9 @@ impl Person<'_> {
         ensure!(tried.status.success(), "{words:?}: {tried:?}");
 
         let last = [("step", "run"), ("confirm", confirm)];
-        let hidden = hidden_fields(&review);
+        let mut hidden = hidden_fields(&review);
+        let accepted = find(&review, "type=\"checkbox\" name=\"accept\" value=\"([^\"]*)");
+        hidden.extend(accepted.ok().map(|kinds| ("accept".to_owned(), kinds)));
         let response = self.console.post(path, &with_hidden(&last, &hidden)).await?;
         ensure!(response.status() == 303, "{path}: {}", text(response.body()));
         let next = location(&response);

@@ -267,7 +267,7 @@ async fn repeatables_return(fleet: &Fleet) -> Result<()> {
     ];
     let app = Channel::new(fleet, "views", &files).await?;
     app.onboard("vn", &["back"]).await?;
-    app.expect("tenant migrate back --to V1", 0, &["Repeatable files are not reverted"])?;
+    app.expect("tenant migrate back --to V1 --yes", 0, &["Repeatable files are not reverted"])?;
     app.expect("tenant migrate back", 0, &[])?;
     app.expect_sql("back", "SELECT count(*) FROM phones", "0").await?;
     fs::remove_file(format!("{}/R__phones.sql", app.folder()))?;

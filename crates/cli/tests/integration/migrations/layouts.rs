@@ -122,7 +122,7 @@ pub async fn versions_go_by_name(fleet: &Fleet) -> Result<()> {
     app.expect("tenant unpin hue", 0, &[])?;
     app.expect("tenant migrate hue --to V5", 2, &["has no version V5, its newest is V4__note"])?;
     app.expect(
-        "tenant migrate hue --to V3",
+        "tenant migrate hue --to V3 --accept-data-loss",
         0,
         &["from V4__note to V3__visit", "U4__note.sql drops column ward.note"],
     )?;
@@ -135,12 +135,12 @@ pub async fn versions_go_by_name(fleet: &Fleet) -> Result<()> {
     app.expect("tenant migrate hue --to 3 --dry-run", 0, &[warning, "table visit"])?;
 
     on_terminal(&app, "tenant migrate hue --to 3", "\n", 2, "no version was chosen")?;
-    on_terminal(&app, "tenant migrate hue --to 3", "a\nn\n", 2, "drops table visit")?;
+    on_terminal(&app, "tenant migrate hue --to 3", "a\nn\n", 4, "drops table visit")?;
     on_terminal(&app, "tenant migrate hue --to 3", "b\n", 0, "b) V3__visit.sql")?;
     app.expect_versions("hue=4")?;
 
     app.expect("rollout start clinic --to V4 --wait", 0, &["V3__visit to V4__note"])?;
-    on_terminal(&app, "rollout rollback clinic", "n\n", 2, "drops column ward.note")?;
+    on_terminal(&app, "rollout rollback clinic", "n\n", 4, "drops column ward.note")?;
     app.expect("rollout status clinic", 0, &["state done"])?;
     on_terminal(&app, "rollout rollback clinic --wait", "y\n", 0, "V4__note back to V3__visit")?;
     on_terminal(&app, "tenant migrate hue --to V2 --yes", "", 0, "drops table visit")?;

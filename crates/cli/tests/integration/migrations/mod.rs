@@ -1,6 +1,7 @@
 //! Tests of migrations, rollouts and drift checks, through the CLI and against real PostgreSQL.
 
 mod atlas;
+mod data_loss;
 mod drift;
 mod errors;
 mod exec;
@@ -37,6 +38,7 @@ async fn a_tenant_in_use_is_migrated_and_checked() -> Result<()> {
 async fn rollouts_stop_at_failures_and_fail_no_transaction() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     rollouts::pause_resume_and_roll_back(&fleet).await.context("rollouts")?;
+    data_loss::values_are_dropped_only_if_accepted(&fleet).await.context("data loss")?;
     under_load::expand_backfill_and_contract(&fleet).await.context("under load")?;
     folders_run_as_their_tools_run_them_and_versions_keep_their_names(&fleet).await?;
     fleet.shutdown().await

@@ -37,7 +37,12 @@ pub async fn goes_forward_and_back(fleet: &Fleet) -> Result<()> {
     app.expect_sql("hue", history, "2").await?;
 
     app.expect("tenant migrate hue --to 1 --dry-run", 0, &["visits/down.sql"])?;
-    app.expect("tenant migrate hue --to 1", 0, &[])?;
+    app.expect(
+        "tenant migrate hue --to 1",
+        4,
+        &["what they drop is lost: table visit (--accept-data-loss)"],
+    )?;
+    app.expect("tenant migrate hue --to 1 --accept-data-loss", 0, &[])?;
     app.expect_sql("hue", "SELECT to_regclass('visit')", "").await?;
     app.expect_sql("hue", history, "1").await?;
 
@@ -63,7 +68,7 @@ pub async fn goes_forward_and_back(fleet: &Fleet) -> Result<()> {
 
     let down = ("20240301000000_no_note/down.sql", "ALTER TABLE visit ADD note text;");
     app.push(&[down])?;
-    app.expect("tenant migrate hue --to 1", 0, &[])?;
+    app.expect("tenant migrate hue --to 1 --yes", 0, &[])?;
     app.expect_versions("hue=1")
 }
 

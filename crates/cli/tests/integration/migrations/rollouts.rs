@@ -39,7 +39,8 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
 async fn rollback(app: &Channel<'_>) -> Result<()> {
     app.expect("rollout rollback shop", 4, &["has no down script", "reeve restore"])?;
     app.push(&[("2_phone.down.sql", "ALTER TABLE patient DROP phone;")])?;
-    app.expect("rollout rollback shop --wait", 0, &["rolled back"])?;
+    app.expect("rollout rollback shop --wait", 4, &["undo 2_phone in 4 tenants", "--accept-data-loss"])?;
+    app.expect("rollout rollback shop --yes --wait", 0, &["rolled back"])?;
     app.expect_sql("a-vn", "SELECT count(*) FROM pg_attribute WHERE attname = 'phone'", "0").await?;
     app.onboard("vn", &["e-vn"]).await?;
     app.expect_versions("a-vn=1 b-vn=1 c-eu=1 d-eu=1 e-vn=1")

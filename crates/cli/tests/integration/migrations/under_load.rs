@@ -25,7 +25,8 @@ const BACKFILL: &str = "
     CREATE INDEX CONCURRENTLY patient_full_name ON patient (full_name);
     ALTER TABLE patient ADD CONSTRAINT has_full_name CHECK (full_name IS NOT NULL) NOT VALID;
     ALTER TABLE patient VALIDATE CONSTRAINT has_full_name;";
-const CONTRACT: &str = "ALTER TABLE patient ALTER full_name SET NOT NULL, DROP name;";
+const CONTRACT: &str =
+    "-- reeve:accept-data-loss\nALTER TABLE patient ALTER full_name SET NOT NULL, DROP name;";
 /// For each release of the application, the statements that it runs in one transaction.
 const RELEASES: [[&str; 2]; 3] = [
     ["INSERT INTO patient (name) VALUES ('new')", "UPDATE patient SET name = name WHERE id = 1"],

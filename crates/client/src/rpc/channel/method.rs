@@ -120,6 +120,10 @@ fn describe(rpc: &Signature) -> Method {
             Some(TRANSFER_TIMEOUT)
         }
         false if begins(&["GetErrorCounts", "GetRolloutErrors"]) => Some(TRANSFER_TIMEOUT),
+        // The registry may ask the agents whether a migration would drop values.
+        false if begins(&["MigrateTenant", "StartRollout", "ExecRollout", "ManageRollout"]) => {
+            Some(TRANSFER_TIMEOUT)
+        }
         // The registry considers all tenants to compute the plan.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
         // The registry has to fetch the signed checkpoint from storage.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HalfApplied, clip, rollout, versions};
+use super::{HalfApplied, clip, data_loss, rollout, versions};
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, Status};
@@ -62,6 +62,9 @@ pub struct Request {
     pub locks: LockLimits,
     pub repair: Option<Repair>,
     pub turn: SchedulingOptions,
+    /// The migration may drop values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
 }
 
 impl Request {
@@ -99,6 +102,8 @@ pub struct Migrate {
     /// The value that the channel's `repeatables_changed` had when the operation began.
     pub repeatables: Option<Stamp>,
     pub is_complete: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
 }
 
 /// The state of the database after one attempt.
@@ -117,7 +122,11 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
     let tenant = state.tenant(&order.tenant)?;
     code_migrations::refuse_exec(state, &tenant.schema.channel)?;
     let (applied, target) = (tenant.schema.applied, order.target(state, tenant)?);
-    let migrate = Migrate { repair: order.repair, ..Migrate::new(applied, target, order.locks) };
+    let migrate = Migrate {
+        repair: order.repair,
+        accept_data_loss: order.accept_data_loss,
+        ..Migrate::new(applied, target, order.locks)
+    };
     start(state, at, actor, order.operation, order.tenant, migrate, order.turn)
 }
 
@@ -152,7 +161,16 @@ pub(super) fn goal(state: &State, channel: &Name) -> Goal {
 
 impl Migrate {
     pub(super) fn new(from: u32, target: u32, locks: LockLimits) -> Migrate {
-        Migrate { from, target, locks, repair: None, rollout: None, repeatables: None, is_complete: false }
+        Migrate {
+            from,
+            target,
+            locks,
+            repair: None,
+            rollout: None,
+            repeatables: None,
+            is_complete: false,
+            accept_data_loss: false,
+        }
     }
 
     /// The task of an operation, if it is a migration.
@@ -161,6 +179,11 @@ impl Migrate {
             Some(Task::Migrate(migrate)) => Some(migrate),
             _ => None,
         }
+    }
+
+    /// Whether the agent must stop before a statement that would drop values.
+    pub fn protects_values(&self, state: &State) -> bool {
+        data_loss::is_enforced(state) && !self.accept_data_loss
     }
 
     /// Whether this migration is a downgrade, and so may execute down scripts.

@@ -5,6 +5,7 @@
 
 pub mod build_template;
 pub mod change_channel;
+pub mod data_loss;
 pub mod drift;
 pub mod migrate;
 pub mod plan;
@@ -21,7 +22,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use self::rollout::Rollout;
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{RolloutId, Stamp, TenantId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -93,6 +94,7 @@ impl Order {
             Order::Migrate(order) => {
                 let effect = Effect::Migrates(order);
                 Description::new(RELEASE_0_1, "tenant.migrate", on_tenant(ChangeTenant, &order.tenant), effect)
+                    .since_if(RELEASE_0_5, order.accept_data_loss)
                     .detail(move || order.summary())
             }
             Order::Pin(order) if order.unpin =>
@@ -119,11 +121,13 @@ impl Order {
                 Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
                     .since_if(RELEASE_0_4, order.max_errors.is_some())
                     .implies(&["tenant.migrate"])
+                    .since_if(RELEASE_0_5, order.accept_data_loss)
                     .detail(move || order.summary()),
             Order::ManageRollout(order) => {
                 let name = order.action.audit_name();
                 Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
                     .checked_as(name)
+                    .since_if(RELEASE_0_5, order.accept_data_loss)
                     .implies_if(&["tenant.migrate"], order.action.migrates())
             }
             Order::AdvanceRollout(order) => {
@@ -139,6 +143,7 @@ impl Order {
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
                     .since_if(RELEASE_0_4, order.start.max_errors.is_some())
                     .implies(&["tenant.migrate", "tenant.export"])
+                    .since_if(RELEASE_0_5, order.start.accept_data_loss)
                     .detail(move || order.start.summary()),
             // Policies treat a trial as a separate action. A trial changes no tenant, and must not use up the
             // approval for the real push or import that follows.
@@ -191,20 +196,31 @@ pub(crate) fn apply(
         }
         Order::DeleteChannel(name) => Ok((crate::schema::delete::delete(state, at, &name)?, Answer::Done)),
         Order::ExecRollout(order) => {
+            let accepts = order.start.accept_data_loss;
             let (change, id) = rollout::exec(state, at, actor, *order)?;
-            Ok((change, Answer::Rollout(id)))
+            Ok((change, rollout_answer(state, id, accepts)))
         }
         Order::StartRollout(order) => {
             code_migrations::refuse_exec(state, &order.channel)?;
-            let answer = Answer::Rollout(order.id.clone());
-            Ok((rollout::start(state, at, actor, *order)?, answer))
+            let (id, accepts) = (order.id.clone(), order.accept_data_loss);
+            let change = rollout::start(state, at, actor, *order)?;
+            Ok((change, rollout_answer(state, id, accepts)))
         }
         Order::ManageRollout(order) => {
             let id = rollout::find(state, &order.rollout)?.id.clone();
-            Ok((rollout::manage(state, at, actor, &id, order.action)?, Answer::Rollout(id)))
+            let change = rollout::manage(state, at, actor, &id, order.action)?;
+            Ok((change, rollout_answer(state, id, order.accept_data_loss)))
         }
         Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
     }
+}
+
+/// Records the order's acceptance of data loss in its rollout.
+fn rollout_answer(state: &mut State, id: RolloutId, accepts_data_loss: bool) -> Answer {
+    if accepts_data_loss {
+        rollout::accept(state, &id);
+    }
+    Answer::Rollout(id)
 }
 
 fn onboarding_of(create: &crate::tenant::Create) -> Answer {

@@ -30,7 +30,12 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     app.sql("a-vn", "ALTER TABLE app.ward DROP note").await?;
     app.expect("schema drift code", 10, &["missing column app.ward.note"])?;
     app.expect("tenant migrate a-vn", 2, &["reeve rollout exec code --name 1.2"])?;
-    app.expect("audit tail --shard fleet --limit 1000", 0, &["rollout.exec"]).map(drop)
+    app.expect("audit tail --shard fleet --limit 1000", 0, &["rollout.exec"])?;
+
+    let drops = "psql -Xq -v ON_ERROR_STOP=1 -c 'ALTER TABLE app.ward DROP name'";
+    app.exec_script("1.3", drops, 4, &["drop values in 3 tenants", "column app.ward.name"])?;
+    app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy").await?;
+    app.exec_script("1.3 --accept-data-loss", drops, 0, &["3 of 3 done"]).map(drop)
 }
 
 fn bad_first_versions(app: &Channel<'_>) -> Result<()> {

@@ -7,6 +7,7 @@ use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::machine::operation::{self, Operation, Priority, SchedulingOptions};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::schema::migration::data_loss::DATA_LOSS;
 use crate::schema::migration::migrate::{self, HALF_APPLIED, Migrate};
 use crate::schema::migration::{clip, versions};
 
@@ -92,8 +93,11 @@ fn start_migration(
     if !is_due {
         return Ok(Change::none());
     }
-    let migrate =
-        Migrate { rollout: Some(rollout.id.clone()), ..Migrate::new(from, rollout.goal(&id), rollout.locks) };
+    let migrate = Migrate {
+        rollout: Some(rollout.id.clone()),
+        accept_data_loss: rollout.accepts_data_loss(tenant),
+        ..Migrate::new(from, rollout.goal(&id), rollout.locks)
+    };
     let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
@@ -165,7 +169,8 @@ pub(in crate::schema::migration) fn migration_ended(
 }
 
 impl Rollout {
-    /// Records a failure, and pauses the rollout if the tenant is a canary or the failure budget is exceeded.
+    /// Records a failure, and pauses the rollout if values are at stake, if the tenant is a canary, or if the failure
+    /// budget is exceeded.
     fn record_failure(
         &mut self,
         state: &State,
@@ -189,7 +194,10 @@ impl Rollout {
             |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| self.has_work(state, tenant));
         let counted = self.failures.iter().filter(|(id, failure)| !failure.is_skipped && still_fails(id));
         let (failed, allowed) = (counted.count(), self.max_failures);
-        if self.has_canary && self.wave == 0 {
+        if code == DATA_LOSS {
+            self.detail =
+                "a migration would drop a tenant's values, and that loss is not accepted".to_owned();
+        } else if self.has_canary && self.wave == 0 {
             self.detail = "the canary failed".to_owned();
         } else if failed > allowed as usize {
             self.detail = format!("the failure budget is used up: {failed} failed, {allowed} allowed");

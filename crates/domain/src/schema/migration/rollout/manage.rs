@@ -16,6 +16,9 @@ pub struct Manage {
     /// A rollout's id or a channel's name. A channel's name selects that channel's latest rollout.
     pub rollout: String,
     pub action: Action,
+    /// The migrations that a resume or a rollback starts may drop values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +119,7 @@ fn roll_back(state: &State, at: Stamp, rollout: &mut Rollout) -> Result<(), Refu
         }
     }
     rollout.failures.clear();
+    rollout.data_loss_accepted_from = None;
     (rollout.wave, rollout.totals, rollout.ended) = (0, None, None);
     run(rollout, at);
     Ok(())

@@ -7,6 +7,7 @@
 //! A rollout does not store which tenants are done; it derives that from their versions. So a tenant that is created or
 //! restored during the rollout is migrated like any other.
 
+mod acceptance;
 mod advance;
 mod errors;
 mod exec;
@@ -22,6 +23,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::acceptance::accept;
+pub(crate) use self::acceptance::files_pushed;
 pub use self::advance::{Advance, Move};
 pub(super) use self::advance::{advance, migration_ended};
 pub use self::errors::{Comparison, Watched};
@@ -66,6 +69,9 @@ pub struct Rollout {
     pub max_failures: u32,
     pub soak_ms: u64,
     pub locks: LockLimits,
+    /// The rollout may drop the values of tenants that are at this version or a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_loss_accepted_from: Option<u32>,
     /// The tenants that the rollout has to migrate. The map is emptied when the channel's next rollout starts.
     pub members: OrdMap<TenantId, Member>,
     pub failures: OrdMap<TenantId, Failure>,

@@ -56,6 +56,9 @@ pub struct Start {
     pub channel: Name,
     /// The target version's number or name. An empty string means the newest version.
     pub version: String,
+    /// The migrations may drop values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
     pub selection: Selection,
     pub canary: Canary,
     pub waves: Vec<WaveRule>,
@@ -97,6 +100,7 @@ pub(in crate::schema::migration) fn start(
         max_failures: 0,
         soak_ms: order.soak_ms,
         locks: order.locks,
+        data_loss_accepted_from: None,
         members: OrdMap::new(),
         failures: OrdMap::new(),
         detail: String::new(),

@@ -218,6 +218,7 @@ fn a_channel_cannot_mix_migration_commands_and_sql_files() {
         locks: LockLimits::default(),
         repair: None,
         turn: Default::default(),
+        accept_data_loss: false,
     };
     let advice = "reeve rollout exec ehr --name r6";
     assert!(refusal(world.say(Command::Migration(Order::Migrate(migrate)))).contains(advice));

@@ -7,7 +7,7 @@ use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
 use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::schema::migration::Order;
-use reeve_domain::schema::migration::migrate::{Changed, LockLimits};
+use reeve_domain::schema::migration::migrate::{self, Changed, LockLimits};
 use reeve_domain::schema::migration::plan::{Decision, plan};
 use reeve_domain::schema::migration::rollout::{
     self, Action, Advance, Budget, Canary, Manage, Move, Rollout, Selection, Start,
@@ -63,6 +63,7 @@ pub fn one_wave() -> Start {
         id: RolloutId::from_random(1),
         channel: name("ehr"),
         version: String::new(),
+        accept_data_loss: false,
         selection: Selection::default(),
         canary: Canary::Count(0),
         waves: Vec::new(),
@@ -80,7 +81,7 @@ pub fn start(world: &mut TestCluster, order: Start) -> Applied {
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action })))
+    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action, accept_data_loss: false })))
 }
 
 pub fn latest(world: &TestCluster) -> &Rollout {
@@ -146,6 +147,26 @@ pub fn succeed(world: &mut TestCluster, tenant: &TenantId) {
     let operation = world.state.holder(tenant).unwrap().id.clone();
     let goal = latest(world).goal(tenant);
     report(world, &operation, at_version(goal, true));
+}
+
+/// Migrates a tenant to `version` outside any rollout.
+pub fn migrate_alone(world: &mut TestCluster, number: u64, version: u32) {
+    let request = migrate_request(world, number, version);
+    let operation = request.operation.clone();
+    world.say(Command::Migration(Order::Migrate(request))).outcome.unwrap();
+    report(world, &operation, at_version(version, true));
+}
+
+pub fn migrate_request(world: &TestCluster, number: u64, version: u32) -> migrate::Request {
+    migrate::Request {
+        tenant: tenant(number),
+        operation: new_operation(world),
+        version: version.to_string(),
+        locks: LockLimits::default(),
+        repair: None,
+        turn: Default::default(),
+        accept_data_loss: false,
+    }
 }
 
 pub fn fail(world: &mut TestCluster, tenant: &TenantId) {

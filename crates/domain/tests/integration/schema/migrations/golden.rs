@@ -23,6 +23,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         locks: LockLimits::default(),
         repair: Some(Repair::Retry),
         turn: SchedulingOptions::default(),
+        accept_data_loss: false,
     };
     let pin = migrate::Pin { tenant: tenant.clone(), version: "6".into(), unpin: false };
     let change = change_channel::Request {
@@ -35,6 +36,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let manage = Manage {
         rollout: "ehr".into(),
         action: Action::Resume { skip_failed: true, max_failures: Some(Budget::Percent(2)) },
+        accept_data_loss: false,
     };
     let advance = Advance { rollout: start.id.clone(), next: Move::Migrate { tenant, operation } };
     let watching = Start { max_errors: Some(5), ..one_wave() };
@@ -58,6 +60,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         .map(|(file, order)| (file, Command::Migration(order)))
         .into_iter()
         .chain(super::new_tenants::commands())
+        .chain(super::data_loss::commands())
         .collect()
 }
 

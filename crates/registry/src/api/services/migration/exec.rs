@@ -62,7 +62,7 @@ pub(super) async fn start(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::ExecRolloutRequest,
-) -> Result<v1::Rollout, Status> {
+) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
     check_word("version", &wire.version, VERSION_BYTES_MAX)?;
     let jobs = match wire.jobs {

@@ -1,5 +1,6 @@
 //! MigrationService: migrates and pins tenants, runs rollouts, and reports versions and drift.
 
+mod consequences;
 mod exec;
 pub(super) mod rollouts;
 mod schema_status;
@@ -42,9 +43,13 @@ impl MigrationService for MigrationHandler {
             locks,
             repair,
             turn: scheduling,
+            accept_data_loss: false,
         });
-        let answered =
-            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
+        let Some(intent) = consequences::intent(&self.ctx, &call, order, key, wire.validate_only).await?
+        else {
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
+        };
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
@@ -142,7 +147,9 @@ impl MigrationService for MigrationHandler {
         request: Request<v1::StartRolloutRequest>,
     ) -> Result<Response<v1::StartRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let rollout = rollouts::start(&self.ctx, &call, wire).await?;
+        let Some(rollout) = rollouts::start(&self.ctx, &call, wire.clone()).await? else {
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
+        };
         Ok(Response::new(v1::StartRolloutResponse { rollout: Some(rollout) }))
     }
 
@@ -159,7 +166,9 @@ impl MigrationService for MigrationHandler {
         request: Request<v1::ExecRolloutRequest>,
     ) -> Result<Response<v1::ExecRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let rollout = exec::start(&self.ctx, &call, wire).await?;
+        let Some(rollout) = exec::start(&self.ctx, &call, wire.clone()).await? else {
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
+        };
         Ok(Response::new(v1::ExecRolloutResponse { rollout: Some(rollout) }))
     }
 
@@ -168,7 +177,9 @@ impl MigrationService for MigrationHandler {
         request: Request<v1::ManageRolloutRequest>,
     ) -> Result<Response<v1::ManageRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let rollout = rollouts::manage(&self.ctx, &call, wire).await?;
+        let Some(rollout) = rollouts::manage(&self.ctx, &call, wire.clone()).await? else {
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
+        };
         Ok(Response::new(v1::ManageRolloutResponse { rollout: Some(rollout) }))
     }
 

@@ -18,7 +18,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::manage_rollout_request::Action as WireAction;
 use tonic::Status;
 
-use super::intent;
+use super::consequences;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -41,7 +41,7 @@ pub(super) async fn start(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::StartRolloutRequest,
-) -> Result<v1::Rollout, Status> {
+) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
     let order = Order::StartRollout(Box::new(parse_start(ctx, call, &wire).await?));
     propose(ctx, call, order, key, wire.validate_only).await
@@ -76,6 +76,7 @@ pub(super) async fn parse_start(
         id: RolloutId::from_random(rand::random()),
         channel: parse::name("channel", &wire.channel)?,
         version: migration::version_from_wire(&wire.version)?,
+        accept_data_loss: false,
         selection: Selection {
             regions: regions.collect::<Result<_, _>>()?,
             labels: convert::labels_from_wire("labels", &wire.labels)?,
@@ -116,7 +117,7 @@ pub(super) async fn manage(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     wire: v1::ManageRolloutRequest,
-) -> Result<v1::Rollout, Status> {
+) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
     check_name(&wire.rollout)?;
     let (skip_failed, max_failures) = (wire.skip_failed, migration::budget_from_wire(&wire.max_failures)?);
@@ -133,23 +134,28 @@ pub(super) async fn manage(
         WireAction::Abort => Action::Abort,
         WireAction::Rollback => Action::Rollback,
     };
-    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action });
+    let order =
+        Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action, accept_data_loss: false });
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
+/// Returns `None` if the call must be forwarded to the leader.
 pub(super) async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     order: Order,
     key: Key,
     validate_only: bool,
-) -> Result<v1::Rollout, Status> {
+) -> Result<Option<v1::Rollout>, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let answered = ctx.propose_or_dry_run(call, permit, intent(order, key), validate_only).await?;
+    let Some(intent) = consequences::intent(ctx, call, order, key, validate_only).await? else {
+        return Ok(None);
+    };
+    let answered = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
     let Answer::Rollout(id) = &answered.answer else {
         return Err(status::odd_answer("a rollout"));
     };
-    detailed(ctx, call, &answered.state, id.as_str()).await
+    detailed(ctx, call, &answered.state, id.as_str()).await.map(Some)
 }
 
 pub(super) async fn get(

@@ -1,5 +1,6 @@
 //! The `production` policy in docs/guides/policies.md requires approval for exactly those calls that can lose data.
 
+use reeve_proto::review::{self, Accepted};
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::{Rpc, audit_reason};
@@ -13,6 +14,10 @@ use super::*;
 async fn push(who: &Channel, texts: &[&str]) -> Result<(), Status> {
     let request = upload(who, texts).await?;
     SchemaServiceClient::new(who.clone()).push_schema(request).await.map(drop)
+}
+
+fn accepting<T>(message: T) -> tonic::Request<T> {
+    review::accepting(tonic::Request::new(message), &Accepted::parse("data_loss"))
 }
 
 /// Uploads the files, and returns the request that pushes them.
@@ -61,14 +66,28 @@ async fn every_call_that_can_lose_data_needs_approval() {
     call(admin, Rpc::BackupAddStore, store(7)).await.unwrap();
     fleet.apply("production", examples::text("production")).await;
 
-    let migrate = |tenant: &str, version: usize| json!({"tenant": tenant, "version": version.to_string()});
+    let migrate = |tenant: &str, version: usize| v1::MigrateTenantRequest {
+        request_id: id(),
+        tenant: tenant.into(),
+        version: version.to_string(),
+        ..Default::default()
+    };
+    // Accepting a loss does not replace its approval.
+    for (request, waits) in [
+        (migrate("prod", applied - 1), true),
+        (migrate("prod", applied + 2), true),
+        (migrate("prod", applied + 1), false),
+        (migrate("dev", applied + 2), false),
+    ] {
+        let result =
+            MigrationServiceClient::new(admin.clone()).migrate_tenant(accepting(request.clone())).await;
+        let does_wait = result.as_ref().is_err_and(|status| reason(status) == "APPROVAL_REQUIRED");
+        assert_eq!(does_wait, waits, "{request:?}: {result:?}");
+    }
+
     let failover =
         |forced: bool| json!({"group": "vn-1", "failover": {"acceptDataLoss": forced, "confirm": "vn-1"}});
     let cases = [
-        (Rpc::MigrationMigrateTenant, migrate("prod", applied - 1), true),
-        (Rpc::MigrationMigrateTenant, migrate("prod", applied + 2), true),
-        (Rpc::MigrationMigrateTenant, migrate("prod", applied + 1), false),
-        (Rpc::MigrationMigrateTenant, migrate("dev", applied + 2), false),
         (Rpc::GroupManageReplication, failover(true), true),
         (Rpc::GroupManageReplication, failover(false), false),
         (Rpc::BackupRemoveStore, json!({"store": "vn"}), true),
@@ -90,7 +109,7 @@ async fn every_call_that_can_lose_data_needs_approval() {
         let request =
             v1::StartRolloutRequest { request_id: id(), channel: "ehr".into(), ..Default::default() };
         MigrationServiceClient::new(bob.clone())
-            .start_rollout(audit_reason::with(tonic::Request::new(request), why))
+            .start_rollout(audit_reason::with(accepting(request), why))
             .await
     };
     assert_eq!(reason(&start("two\nlines").await.unwrap_err()), "BAD_FIELD");
@@ -109,11 +128,18 @@ async fn every_call_that_can_lose_data_needs_approval() {
     assert_eq!(start("dọn dẹp").await.unwrap().into_inner().rollout.unwrap().drops_data, [loss]);
     let log = records(admin, "fleet").await.unwrap();
     let record = log.iter().find(|record| record.action == "rollout.start").unwrap();
-    assert!(record.reason.starts_with("ehr to its newest; dọn dẹp; approved by"), "{record:?}");
-
-    pending(
-        call(&bob, Rpc::MigrationManageRollout, json!({"rollout": "ehr", "action": "ACTION_ROLLBACK"})).await,
+    assert!(
+        record.reason.starts_with("ehr to its newest; dọn dẹp; accepted data_loss; approved by"),
+        "{record:?}"
     );
+
+    let rollback = v1::ManageRolloutRequest {
+        request_id: id(),
+        rollout: "ehr".into(),
+        action: v1::manage_rollout_request::Action::Rollback.into(),
+        ..Default::default()
+    };
+    pending(MigrationServiceClient::new(bob.clone()).manage_rollout(accepting(rollback)).await);
     texts[applied] = "TRUNCATE t";
     pending(push(&bob, &texts).await);
 }

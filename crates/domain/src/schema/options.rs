@@ -34,6 +34,8 @@ pub struct Options {
     pub database_settings: DatabaseSettings,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audited_tables: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub new_tenants_at_once: bool,
 }
 
 impl Channel {
@@ -46,6 +48,7 @@ impl Channel {
         Options {
             bootstrap: None,
             hold_until_rollout: false,
+            new_tenants_at_once: false,
             drift_ignore: Vec::new(),
             ..self.options().cloned().unwrap_or_default()
         }

@@ -13,7 +13,7 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::Migrate;
-use crate::schema::migration::{rollout, versions};
+use crate::schema::migration::{new_versions, rollout, versions};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -57,6 +57,10 @@ pub struct Push {
 }
 
 impl Push {
+    pub(crate) fn sets_new_tenants_at_once(&self) -> bool {
+        self.settings.options.as_ref().is_some_and(|options| options.new_tenants_at_once)
+    }
+
     /// Describes the push for the audit record. The description omits the channel's content, which is covered by the
     /// record's `after` hash.
     pub(crate) fn summary(&self) -> String {
@@ -214,7 +218,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         // The limit withholds the versions above it from new tenants. Clear it if this push replaces all of them.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
-    if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
+    if kept > 0 && pushed.added > 0 && new_versions::are_held_back(state, &order.channel, &after) {
         after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
     }
     if state.cluster.version >= RELEASE_0_3 {

@@ -38,7 +38,7 @@ pub(super) struct OptionArgs {
     remove_bootstrap: bool,
     /// When new tenants get a pushed version: at once, or after it is rolled out
     ///
-    /// Later pushes keep this setting.
+    /// By default after it is rolled out, or at once if the channel has no tenants. Later pushes keep this setting.
     #[arg(long, value_parser = ["at-once", "after-rollout"], value_name = "WHEN")]
     new_tenants: Option<String>,
     /// An object to exclude from drift checks, such as 'table public.tmp_*'
@@ -81,6 +81,7 @@ impl OptionArgs {
         options.bootstrap.take_if(|_| self.remove_bootstrap);
         if let Some(when) = &self.new_tenants {
             options.hold_until_rollout = when == "after-rollout";
+            options.new_tenants_at_once = when == "at-once";
         }
         if !self.drift_ignore.is_empty() {
             let patterns = self.drift_ignore.iter().map(|pattern| pattern.trim().to_owned());

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reeve_client::v1::ErrorReason;
+use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Folder, Layout, Options};
 
@@ -21,7 +22,7 @@ use crate::session::Session;
 /// Store a migration folder in the registry, or add its new versions
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push stock db/migration --default-schema stock --placeholder currency=VND\n  reeve schema push legacy schema.sql\n  reeve schema push ward db/migrations --role app=application,readonly=reader\n\nThe files first run on an empty scratch database, also with --dry-run, and are stored only if that works. New tenants of the channel get the pushed versions. Existing tenants get them from `reeve rollout start`."
+    after_help = "Examples:\n  reeve schema push shop prisma/migrations\n  reeve schema push shop db/migrations --seed db/seed.sql\n  reeve schema push shop db/migrations --dry-run\n  reeve schema push stock db/migration --default-schema stock --placeholder currency=VND\n  reeve schema push legacy schema.sql\n  reeve schema push ward db/migrations --role app=application,readonly=reader\n\nThe files first run on an empty scratch database, also with --dry-run, and are stored only if that works. Existing tenants get the pushed versions from `reeve rollout start`. New tenants get them after that rollout, or at once if the channel has no tenants."
 )]
 pub struct Push {
     /// The channel's name: a-z, 0-9 and '-'
@@ -88,7 +89,13 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         Some(_) => None,
         None => channel_layout(&before.layout).map_err(not_pushed)?,
     };
-    let merged = args.options.merged(&before);
+    let mut merged = args.options.merged(&before);
+    // Until the cluster is upgraded, new tenants get a version at once anyway, and the option cannot be stored.
+    if merged.new_tenants_at_once
+        && session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_5)
+    {
+        merged.new_tenants_at_once = false;
+    }
     let options = Options {
         layout: args.layout.or(inherited),
         seed: args.seed.clone(),

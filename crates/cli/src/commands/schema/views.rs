@@ -278,6 +278,7 @@ struct Options {
     grants: String,
     tables_without_policies: String,
     hold_until_rollout: bool,
+    new_tenants_at_once: bool,
     drift_ignore: Vec<String>,
     audited_tables: Vec<String>,
     database_settings: BTreeMap<String, String>,
@@ -314,6 +315,7 @@ impl From<&v1::SchemaChannel> for Channel {
                 grants: wire.grants,
                 tables_without_policies: wire.tables_without_policies,
                 hold_until_rollout: wire.hold_until_rollout,
+                new_tenants_at_once: wire.new_tenants_at_once,
                 drift_ignore: wire.drift_ignore,
                 audited_tables: wire.audited_tables,
                 database_settings: wire.database_settings.into_iter().collect(),
@@ -346,6 +348,7 @@ impl Show for Channel {
         };
         let new_tenants = match self.new_tenant_limit {
             None if options.hold_until_rollout => "get a pushed version only after its rollout".to_owned(),
+            None if options.new_tenants_at_once => "get a pushed version at once".to_owned(),
             limit => held_at(limit),
         };
         pairs([

@@ -125,7 +125,7 @@ fn a_running_agent_follows_pushes(home: &Home) -> Result<()> {
     let second = "lab/20240202_notes/migration.sql";
     home.write(second, "-- Notes\nALTER TABLE smaple ADD note text;")?;
     fails(&mut home.command("schema push lab lab")?, 8)?;
-    home.ok("schema push lab lab --no-trial")?;
+    home.ok("schema push lab lab --no-trial --new-tenants at-once")?;
     let failed = home.command(&create("second"))?.output()?;
     let shown = String::from_utf8([failed.stdout, failed.stderr].concat())?;
     ensure!(

@@ -71,7 +71,7 @@ async fn inject_faults(app: &Channel<'_>, patroni: &Patroni, last_written: &Atom
     };
     writes_advance().await?;
 
-    app.push(&[("2_slow.sql", SLOW_MIGRATION)])?;
+    app.push_with(&[("2_slow.sql", SLOW_MIGRATION)], "--new-tenants at-once --no-trial", 0, &[])?;
     app.expect("tenant migrate busy --to 2 --no-wait", 0, &[])?;
     patroni.wait_for_statement("pg_sleep(6)").await?;
     patroni.switch_over().await?;

@@ -38,7 +38,7 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     ];
     app.push_with(&later, "", 2, &["atlas.sum does not list"])?;
     atlas(&["hash"])?;
-    app.push_with(&[], "", 0, &["baseline 20260103000000_checkpoint"])?;
+    app.push_with(&[], "--new-tenants at-once", 0, &["baseline 20260103000000_checkpoint"])?;
     app.onboard("vn", &["late"]).await?;
     app.expect(&format!("tenant import early-copy {before_checkpoint}"), 0, &[])?;
     app.expect(&format!("tenant import late-copy {}", app.export("late")?), 0, &[])?;

@@ -19,7 +19,7 @@ pub async fn values_are_dropped_only_if_accepted(fleet: &Fleet) -> Result<()> {
     app.push(&[("2_fax.sql", r#"ALTER TABLE "Patient" DROP COLUMN fax;"#)])?;
     app.expect("rollout start drops --wait", 0, &["3 of 3 done"])?;
 
-    app.push(&[("3_rename.sql", RENAME)])?;
+    app.push_expecting(&[("3_rename.sql", RENAME)], 0, &["get version 2 until"])?;
     let loss = r#"drop values in 2 tenants (filled, late): column public."Patient".allergy"#;
     app.expect("rollout start drops --dry-run", 0, &[loss, "needs --accept-data-loss"])?;
     app.expect("rollout start drops --wait", 4, &[loss])?;

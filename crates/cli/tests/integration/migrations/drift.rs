@@ -27,7 +27,7 @@ const UNDO: &str = "
 pub async fn names_the_objects(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(fleet, "drift", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["behind", "migrated"]).await?;
-    app.push(&[("2_objects.sql", OBJECTS)])?;
+    app.push_with(&[("2_objects.sql", OBJECTS)], "--new-tenants at-once --no-trial", 0, &[])?;
     app.onboard("vn", &["onboarded"]).await?;
     app.expect("tenant migrate migrated", 0, &[])?;
     app.expect("schema drift drift", 0, &["3 of 3 tenants checked, 0 drifted"])?;

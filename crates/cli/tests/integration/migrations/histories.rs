@@ -225,7 +225,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
         ("B3__all.sql", "CREATE TABLE patient (code int, name text);"),
         ("V4__phone.sql", "ALTER TABLE patient ADD phone text;"),
     ];
-    push(&app, &files, "", 0, &["B3__all, for 3 versions"])?;
+    push(&app, &files, "--new-tenants at-once", 0, &["B3__all, for 3 versions"])?;
     app.onboard("vn", &["new"]).await?;
     app.expect("rollout start app --wait", 0, &[])?;
     app.expect_versions("new=4 one=4 two=4")?;
@@ -288,8 +288,8 @@ async fn dump_grows(fleet: &Fleet) -> Result<()> {
     let all = format!("{FIRST} {}", runs("b"));
     push(&app, &[("001_a.sql", &all)], "--squash", 0, &["001_a, for 2 versions"])?;
     push(&app, &[("004_d.sql", &runs("d"))], "", 0, &[])?;
-    app.onboard("vn", &["young"]).await?;
     app.expect("tenant migrate old", 0, &[])?;
+    app.onboard("vn", &["young"]).await?;
     let recorded = "SELECT string_agg(version::text, ' ' ORDER BY version) FROM _sqlx_migrations";
     for (slug, expected) in [("old", "1 2 3 4"), ("young", "1 3 4")] {
         app.expect_sql(slug, RAN, "a b c d").await?;

@@ -408,6 +408,7 @@ impl Command {
                     .since_if(RELEASE_0_2, !order.repair.is_empty() || order.baseline.is_some())
                     .since_if(RELEASE_0_2, order.large_objects || !order.settings.is_empty())
                     .since_if(RELEASE_0_3, order.settings.options.is_some())
+                    .since_if(RELEASE_0_5, order.sets_new_tenants_at_once())
                     .detail(move || order.summary()),
 
             Command::CreateRegion(_) =>

@@ -500,6 +500,7 @@ impl State {
         self.masks.copies.remove(id);
         self.database_settings.remove(id);
         self.migrations.remove_tenant(id);
+        crate::schema::migration::new_versions::release(self, &tenant.schema.channel);
         crate::tenant::maintenance::remove_tenant(self, at, id);
         self.tombstones.insert(id.clone(), at);
     }

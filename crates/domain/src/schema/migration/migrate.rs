@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HalfApplied, clip, data_loss, rollout, versions};
+use super::{HalfApplied, clip, data_loss, new_versions, rollout, versions};
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, Status};
@@ -294,6 +294,10 @@ impl Workflow for Migrate {
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         if let Some(id) = &self.rollout {
             rollout::migration_ended(state, at, id, operation);
+        } else if let Some(channel) =
+            state.tenants.get(&operation.tenant).map(|one| one.schema.channel.clone())
+        {
+            new_versions::release(state, &channel);
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod change_channel;
 pub mod data_loss;
 pub mod drift;
 pub mod migrate;
+pub(crate) mod new_versions;
 pub mod plan;
 pub mod rollout;
 mod scratch;
@@ -150,6 +151,7 @@ impl Order {
             Order::TryPush(order) =>
                 Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
                     .checked_as("schema.try")
+                    .since_if(RELEASE_0_5, order.push.sets_new_tenants_at_once())
                     .detail(move || format!("{}: {}", order.push.channel, order.push.summary())),
             Order::TryImport(order) =>
                 Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&order.create))

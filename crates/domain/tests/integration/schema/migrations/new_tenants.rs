@@ -24,7 +24,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     push.settings.options =
         Some(Box::new(Options { bootstrap: migrations("b").pop(), ..Options::default() }));
     let load = Load { schema_version: Some(1), accept_differences: Accept::Nothing };
+    let trial = TryPush { without_baseline: false, create: create.clone(), push: at_once("a") };
     vec![
+        ("PushSchema.new_tenants_at_once", Command::PushSchema(at_once("a"))),
+        ("Migration.TryPush.new_tenants_at_once", Command::Migration(Order::TryPush(Box::new(trial)))),
         ("PushSchema.options", Command::PushSchema(push.clone())),
         (
             "Migration.TryPush",
@@ -37,6 +40,41 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Migration.TryImport", Command::Migration(Order::TryImport(Box::new(TryImport { create, load })))),
         ("Migration.DeleteChannel", Command::Migration(Order::DeleteChannel(name("ehr")))),
     ]
+}
+
+fn at_once(versions: &str) -> Push {
+    let mut push = push_of(versions);
+    push.settings.options = Some(Box::new(Options { new_tenants_at_once: true, ..Options::default() }));
+    push
+}
+
+#[test]
+fn new_tenants_get_a_pushed_version_once_the_existing_tenants_have_it() {
+    let (mut world, ehr) = (cluster(), name("ehr"));
+    let (eight, nine, ten) = ("a b c d e f g h", "a b c d e f g h i", "a b c d e f g h i j");
+    world.push(eight, push_of(eight)).unwrap();
+    assert_eq!(for_new_tenants(&world.state, &ehr), 7);
+    start(&mut world, one_wave());
+    run_to_end(&mut world);
+    assert_eq!(for_new_tenants(&world.state, &ehr), 8);
+
+    world.push(nine, push_of(nine)).unwrap();
+    for number in 1..=6 {
+        assert_eq!(for_new_tenants(&world.state, &ehr), 8);
+        migrate_alone(&mut world, number, 9);
+    }
+    assert_eq!(for_new_tenants(&world.state, &ehr), 9);
+    world.push(ten, at_once(ten)).unwrap();
+    assert_eq!(for_new_tenants(&world.state, &ehr), 10);
+}
+
+#[test]
+fn a_channel_without_tenants_gives_new_tenants_its_newest_version() {
+    let mut world = cluster();
+    for versions in ["a", "a b"] {
+        world.push(versions, Push { channel: name("lab"), ..push_of(versions) }).unwrap();
+    }
+    assert_eq!(for_new_tenants(&world.state, &name("lab")), 2);
 }
 
 #[test]

@@ -37,6 +37,7 @@ macro_rules! kinds {
 
 kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
+    StoredSecret: "stored_secret", "allow-secret", "A secret is stored in a channel, whose readers can see it";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";

@@ -4,9 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use reeve_client::v1;
+use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_schema::{Layout, Options, Setup};
 
 use crate::failure::Failure;
+
+/// A placeholder whose name ends in one of these is taken for a secret.
+const SECRET_ENDINGS: [&str; 7] = ["password", "passwd", "pwd", "secret", "token", "apikey", "privatekey"];
 
 #[derive(Debug, Args)]
 pub(super) struct ToolArgs {
@@ -65,6 +69,20 @@ fn placeholder(text: &str) -> Result<(String, String), &'static str> {
 impl ToolArgs {
     fn search_path(&self) -> Vec<String> {
         self.search_path.iter().map(|name| sql_name(name)).collect()
+    }
+
+    /// The consequence of storing placeholders whose names suggest a secret.
+    pub(super) fn secrets(&self) -> Option<Consequence> {
+        let is_secret = |name: &str| {
+            let letters = name.to_ascii_lowercase().replace(['_', '-', '.'], "");
+            SECRET_ENDINGS.iter().any(|ending| letters.ends_with(ending))
+        };
+        let names = self.placeholder.iter().map(|(name, _)| name.as_str());
+        let names = some_names(names.filter(|name| is_secret(name)));
+        let text = format!(
+            "all tenants get the same value of {names}, and everyone who may read the channel sees it"
+        );
+        (!names.is_empty()).then(|| Kind::StoredSecret.because(text))
     }
 
     /// The options for reading the folder. `channel` has only default values if it has never been pushed.

@@ -82,6 +82,7 @@ pub async fn flyway_has_its_configuration(fleet: &Fleet) -> Result<()> {
     push("--dry-run", 2, "V2__b.sql:1: the Flyway placeholder ${unit} has no value")?;
     push("--placeholder unit=kg --history-table other", 2, "cannot move to Stock.other")?;
     push("--placeholder unit=kg --search-path pg_temp", 2, "use one of your own")?;
+    push("--placeholder unit=kg --placeholder appPassword=x", 4, "value of appPassword")?;
     push("--placeholder unit=kg --default-schema Stock", 0, "V2__b, V3__c")?;
     app.expect("schema show stock", 0, &["search path Stock, public", "callback afterMigrate"])?;
     app.expect("tenant migrate can-tho", 0, &[])?;

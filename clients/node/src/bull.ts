@@ -1,5 +1,6 @@
 // Carries the tenant from the code that adds a Bull job to the handler that runs it.
 import { tenantIfAny } from "./context";
+import { stopWorker } from "./exec-workers";
 import { intercept } from "./isolation/probe";
 import { DelayedError } from "./job-delay";
 import { bindJobEvents } from "./job-events";
@@ -45,6 +46,7 @@ const OWNER_IN_KEY = /:(t_[\da-f]{12})-/;
 export function tenantBull<Queue extends { process: unknown }>(reeve: Pick<Reeve, "runAs">, queue: Queue): Queue {
   if (tenantQueues.has(queue)) return queue;
   tenantQueues.add(queue);
+  stopWorker(queue);
   intercept(queue, "add", "setWorkerName");
   const { handlers, defaultJobOptions } = queue as unknown as Internals;
   wrapMethod(queue, "add", (add, ...args: unknown[]) => {

@@ -2,6 +2,7 @@
 import { createHash } from "node:crypto";
 import { tenantIfAny } from "./context";
 import { ConfigError } from "./errors";
+import { stopWorker } from "./exec-workers";
 import { intercept } from "./isolation/probe";
 import { bindJobEvents } from "./job-events";
 import { waitWithoutTenant } from "./job-listeners";
@@ -86,6 +87,7 @@ export function tenantWorker<Worker extends { processJob: unknown }>(
 ): Worker {
   const internals = worker as { processFn?: (job: { opts: object }) => unknown };
   if (!internals.processFn) throw new ConfigError("tenantWorker needs a Worker of BullMQ 5 or 6 that has a processor");
+  stopWorker(worker);
   if (!tenantQueues.has(internals.processFn))
     internals.processFn = tenantProcessor(reeve, internals.processFn.bind(worker));
   return tenantEvents(reeve, worker);

@@ -2,6 +2,7 @@
 import { tenantBull } from "./bull";
 import { tenantEvents, tenantFlows, tenantQueue, tenantWorker } from "./bullmq";
 import { detached, testing } from "./context";
+import { stopAllWorkers } from "./exec-workers";
 import { LISTENER_METHODS, recordListenerOwners } from "./job-listeners";
 import { type Runner, tenantQueues } from "./jobs";
 import { changeClass, copiesOf } from "./libraries";
@@ -17,12 +18,16 @@ const runners: Partial<Record<Library, Runner | undefined>> = {};
 const libraries = new WeakMap<object, Library>();
 const used = new WeakSet<object>();
 
+// A file may start its worker long before the client is made.
+stopAllWorkers();
+
 export function protectOwnQueues(
   reeve: Runner,
   { bullmq = true, bull = bullmq }: Partial<Record<Library, boolean>> = {},
 ): void {
   // A default tenant is the only tenant, and such tests replace libraries with mocks.
   if (testing.tenant) return;
+  stopAllWorkers();
   runners.bullmq = bullmq ? reeve : undefined;
   runners.bull = bull ? reeve : undefined;
   for (const { Queue, FlowProducer, Worker, QueueEvents } of copiesOf("bullmq", "dist/cjs/index.js")) {

@@ -7,7 +7,7 @@ import { FlowProducer, type JobsOptions, Queue, Worker } from "bullmq";
 import { Reeve } from "../../dist/index.js";
 import { ReeveModule } from "../../dist/nestjs.js";
 import { FakeReeve } from "../../dist/testing.js";
-import { startRedis, until, who } from "../support.mjs";
+import { PACKAGE, run, startRedis, until, who } from "../support.mjs";
 
 const redis = await startRedis();
 after(redis.stop);
@@ -53,6 +53,33 @@ test("Bull's jobs carry their tenant", async (t) => {
   await producer.add({});
   await until(() => assert.ok(written.includes("none")));
   assert.deepEqual(written, ["a", "b", "none"]);
+});
+
+test("under `reeve rollout exec`, no worker takes a job, even one that starts before the package loads", async (t) => {
+  const queues = [new Queue("migrating", { connection }), new Bull("migrating-bull", { redis: connection })] as const;
+  t.after(() => Promise.all(queues.map((queue) => queue.close())));
+  await reeve.runAs("a", () => Promise.all([queues[0].add("bill", {}), queues[1].add({})]));
+  const script = `
+    const connection = ${JSON.stringify(connection)};
+    const take = async () => console.log("took a job");
+    const start = () => {
+      const bull = new (require("bull"))("migrating-bull", { redis: connection });
+      bull.process(take);
+      return [bull, new (require("bullmq").Worker)("migrating", take, { connection })];
+    };
+    const workers = start();
+    require("./dist/index.js");
+    workers.push(...start());
+    (async () => {
+      while (workers.some((one) => one.isPaused && !one.process && !one.isPaused())) await require("timers/promises").setTimeout(10);
+      await Promise.all(workers.map((one) => one.isReady?.()));
+      await require("timers/promises").setTimeout(300);
+      await Promise.all(workers.map((one) => one.close()));
+    })();`;
+  const env = { REEVE_EXEC_TENANT: "b", DATABASE_URL: "postgresql://t_0123456789ab_mig:p@127.0.0.1:1/t_0123456789ab" };
+  const { stdout } = await run(process.execPath, ["-e", script], { env, cwd: PACKAGE, timeout: 30_000 });
+  assert.equal(stdout, "");
+  assert.deepEqual(await Promise.all(queues.map((queue) => queue.getWaitingCount())), [1, 1]);
 });
 
 test("with bullmq: false, a worker has no tenant, whichever tenant made it", async (t) => {

@@ -1,6 +1,7 @@
 //! Shows the consequences of a change, and asks a person at a terminal to accept them.
 
-use parking_lot::Mutex;
+use std::sync::Mutex;
+
 use reeve_client::v1;
 use reeve_proto::review::{self, Consequence, Kind, Reviewer};
 use serde::Serialize;
@@ -35,7 +36,9 @@ impl Session {
 
     /// What this run's dry runs have found since the last call. `None` if they have found nothing.
     pub fn take_review(&self) -> Option<ReviewView> {
-        Some(self.dry_runs.take()).filter(|review| !review.is_empty()).map(ReviewView::from)
+        // A part prints no result, so it leaves the review to the whole run.
+        let review = self.part.is_none().then(|| self.dry_runs.take());
+        review.filter(|review| !review.is_empty()).map(ReviewView::from)
     }
 
     pub(super) fn reviewed<T>(&self, mut request: Request<T>) -> Request<T> {

@@ -8,3 +8,4 @@ pub mod dump;
 pub mod follow;
 pub mod pg_dump;
 pub mod pgpass;
+pub mod writes;

@@ -1,6 +1,6 @@
 //! Runs this machine's `pg_dump` and `psql` on a live database.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use reeve_database::conninfo::ConnInfo;
@@ -71,12 +71,20 @@ pub(crate) fn source_id(url: &str) -> Option<String> {
 
 /// Runs a query with `psql`, and returns its output unless that is empty.
 fn query(url: &str, sql: &str) -> Option<String> {
+    script(url, sql).map(|output| output.trim().to_owned()).filter(|row| !row.is_empty())
+}
+
+/// Runs a short script with `psql`, and returns the rows that it prints. Returns `None` if anything fails.
+pub(crate) fn script(url: &str, script: &str) -> Option<String> {
     let mut command = surviving_hangup("psql").ok()?;
-    command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--command", sql]);
+    command.args(["--no-psqlrc", "--no-password", "--no-align", "--tuples-only", "--quiet"]);
+    command.args(["--set", "ON_ERROR_STOP=1", "--file", "-"]);
     command.arg("--dbname").arg(with_system_bundle(url, std::env::var("SSL_CERT_FILE").ok()));
-    let output = command.env_remove("PGTZ").env("PGAPPNAME", APPLICATION_NAME).output().ok()?;
-    let row = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    (output.status.success() && !row.is_empty()).then_some(row)
+    command.env_remove("PGTZ").env("PGAPPNAME", APPLICATION_NAME);
+    let mut psql = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let is_sent = psql.stdin.take().is_some_and(|mut input| input.write_all(script.as_bytes()).is_ok());
+    let output = psql.wait_with_output().ok()?;
+    (is_sent && output.status.success()).then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A command that ignores SIGHUP, as the import does. It keeps the terminal, so that it can ask for a password.

@@ -9,6 +9,7 @@ mod go_back;
 mod many;
 mod origin;
 mod recover;
+mod writes;
 
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
@@ -58,7 +59,7 @@ const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name
     mut_arg("locale", |arg| arg.help(
         "ICU locale for sorting text, such as vi-VN, or C to sort by code point. The default is the dump's locale"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --region vn --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and later writes to it are not imported.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
+    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --region vn --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and the import fails if it takes writes meanwhile.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
 )]
 pub struct Import {
     /// A dump file, - for standard input, or a postgresql:// URL
@@ -190,13 +191,21 @@ impl Import {
     async fn load(&mut self, session: &Session) -> Result<Option<v1::Operation>, Failure> {
         self.create.choose_channel(session).await?;
         let channel = self.channel(session).await;
+        let source = writes::Source::scan(self, session).await;
         let (dump, order) = self.read(&channel, None, session).await?;
+        let source = match source {
+            Some(source) => source.check(self.create.trial.dry_run, session).await?,
+            None => None,
+        };
         if self.create.trial.dry_run {
             return self.dry_run(dump, order, &channel, session).await.map(|()| None);
         }
         let operation = wait::started(create::start(&self.create, 0, Some(order), session).await?)?;
         let id = operation.id.clone();
         self.upload(dump, &id, session).await?;
+        if let Some(source) = &source {
+            Box::pin(source.check_again(&id, session)).await?;
+        }
         if self.create.wait.no_wait {
             let printed =
                 wait::answer(session, Some(operation), &self.create.wait, ExpectedOutcome::Done).await;
@@ -207,6 +216,9 @@ impl Import {
         if let Err(failure) = wait::verdict(&ended, ExpectedOutcome::Done) {
             session.print(&FinishedOperation(ended.into()))?;
             return Err(failure);
+        }
+        if let Some(source) = &source {
+            Box::pin(source.check_again(&id, session)).await?;
         }
         Ok(Some(ended))
     }

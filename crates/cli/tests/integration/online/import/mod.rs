@@ -4,6 +4,7 @@ mod faults;
 mod many;
 pub(super) mod old_server;
 mod sources;
+mod writes;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

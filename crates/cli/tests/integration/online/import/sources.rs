@@ -53,6 +53,9 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() ->
     let standby = old.standby()?;
     let refused = Running::start(&mut import(&app, "acme", &standby.url(), ""))?;
     refused.expect(4, &["is a standby"]).await?;
+    let plain =
+        format!("tenant import acme --region vn --channel app --schema-version 1 --from {}", standby.url());
+    app.expect(&plain, 4, &["no rows of the unlogged tables public.cache"])?;
     drop(standby);
     a_pooler_is_refused(&app, &old).await.context("PgBouncer")?;
     old.expect_untouched()?;
@@ -72,6 +75,7 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() ->
     Running::start(&mut import(&app, "returned", &url, ""))?.expect(0, &[]).await?;
     app.expect_sql("returned", "SELECT name FROM invoice", "away").await?;
     app.expect_versions("left=1 returned=1")?;
+    Box::pin(super::writes::an_import_notices_writes_to_its_source(&app, &old)).await.context("writes")?;
     drop(app);
     fleet.shutdown().await
 }

@@ -80,7 +80,7 @@ pub const VERBS: &[Verb] = &[
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM),
     verb("tenant export", Changes, ITEM).reason(),
-    verb("tenant import", Changes, ITEM).accepts(&[Kind::DataLoss]),
+    verb("tenant import", Changes, ITEM).accepts(&[Kind::DataLoss, Kind::UnknownTimeZone]),
     verb("tenant adopt", Changes, LIST).reason(),
     verb("tenant seal", Destroys, LIST).reason(),
     verb("tenant release", Destroys, LIST).reason(),

@@ -13,6 +13,7 @@ mod encoding;
 mod history;
 mod identities;
 mod input;
+mod local_time;
 mod names;
 mod open;
 mod plain;

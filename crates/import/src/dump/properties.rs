@@ -20,6 +20,10 @@ pub struct Properties {
     pub locale: Option<String>,
     pub settings: DatabaseSettings,
     pub warnings: Vec<String>,
+    /// The source's sessions may have had another time zone than the tenant gets, and the user has chosen none.
+    pub is_time_zone_unknown: bool,
+    /// The time zones that the dump sets for single roles.
+    role_zones: Vec<String>,
 }
 
 impl Properties {
@@ -56,6 +60,9 @@ impl Properties {
                 value => found.settings.insert(name.to_ascii_lowercase(), value.to_owned()),
             };
         }
+        let zone = found.settings.get("timezone");
+        found.is_time_zone_unknown =
+            !is_zone_given && zone.is_none_or(|zone| found.role_zones.iter().any(|own| own != zone));
         if database.is_none() && settings.is_empty() {
             found.warn(
                 "the dump does not record its database's settings, such as search_path and timezone; make it with \
@@ -116,6 +123,7 @@ impl Properties {
             let role = words.value(2);
             if name.eq_ignore_ascii_case("timezone") {
                 let zone = words.value(at + 2);
+                self.role_zones.push(zone.clone());
                 return self.warn(&format!(
                     "role {role} has the time zone {zone}, but all of a tenant's roles share one; choose it with \
                      --database-setting timezone=ZONE"

@@ -277,6 +277,44 @@ fn the_servers_time_zone_is_kept_unless_the_database_or_the_user_sets_one() {
 }
 
 #[test]
+fn the_time_zone_is_unknown_unless_the_user_or_the_dump_gives_one_for_every_role() {
+    let (of_database, of_role) = (
+        "ALTER DATABASE a SET timezone TO 'UTC';",
+        "ALTER ROLE app IN DATABASE a SET timezone TO 'Asia/Tokyo';",
+    );
+    for (sql, given, expected) in [
+        (String::new(), None, true),
+        (String::new(), Some(""), false),
+        (of_database.to_owned(), None, false),
+        (format!("{of_database} {of_role}"), None, true),
+        (format!("{of_database} {of_role}"), Some("Asia/Tokyo"), false),
+    ] {
+        let dump = open(format!("{sql} CREATE TABLE t ();"), None).unwrap();
+        let given = Vec::from_iter(given.map(|zone| ("TimeZone".to_owned(), zone.to_owned())));
+        assert_eq!(Properties::of(&dump, None, &given).is_time_zone_unknown, expected, "{sql} {given:?}");
+    }
+}
+
+#[test]
+fn only_a_default_that_stores_the_local_time_depends_on_the_time_zone() {
+    for (definition, expected) in [
+        ("TABLE t (id int, at timestamp(3) without time zone DEFAULT CURRENT_TIMESTAMP NOT NULL)", true),
+        (r#"TABLE t ("on" "date" DEFAULT "date_trunc"('month'::"text", "now"()))"#, true),
+        ("TABLE t (day date DEFAULT ('now'::text)::date)", true),
+        ("DOMAIN d AS timestamp without time zone DEFAULT now()", true),
+        ("TABLE t (day date, at timestamp with time zone DEFAULT now())", false),
+        ("TABLE t (at timestamp without time zone DEFAULT (now() AT TIME ZONE 'utc'::text))", false),
+        ("TABLE t (at timestamp without time zone DEFAULT timezone('utc'::text, now()))", false),
+        ("TABLE t (day date DEFAULT '2000-01-01'::date)", false),
+        ("TABLE flyway_schema_history (installed_on timestamp DEFAULT now())", false),
+        ("TABLE own_history (installed_on timestamp DEFAULT now())", false),
+    ] {
+        let dump = open(format!("CREATE {definition};"), None).unwrap();
+        assert_eq!(dump.local_time_defaults("own_history").len(), usize::from(expected), "{definition}");
+    }
+}
+
+#[test]
 fn the_importing_roles_time_zone_is_kept_and_named() {
     let time_zone = Some(("America/Lima".to_owned(), true));
     let found =

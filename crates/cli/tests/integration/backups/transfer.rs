@@ -68,6 +68,8 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
     app.expect(&command, 2, &["incomplete"])?;
     fs::write(&file, "CREATE TABLE patient ();\n\\! true")?;
     app.expect(&command, 2, &["line 2", "psql commands"])?;
+    fs::write(&file, "CREATE TABLE public.visit (at timestamp DEFAULT now());")?;
+    app.expect(&command, 4, &["public.visit", "--allow-unknown-time-zone", "timezone=ZONE"])?;
 
     let source = app.fleet.postgres(SOURCE)?;
     // Builds a table whose CHECK constraint runs `statement` when the import loads the row. In the source database,

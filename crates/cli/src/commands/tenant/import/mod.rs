@@ -19,6 +19,7 @@ use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
+use reeve_domain::consequence::{Kind, some_names};
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::follow::Address;
 use reeve_import::pg_dump;
@@ -267,6 +268,9 @@ impl Import {
                 ));
             }
         }
+        if properties.is_time_zone_unknown {
+            self.check_time_zone(&dump.local_time_defaults(&history_table(channel)), session)?;
+        }
         if dump.has_large_objects() {
             check_large_objects(session, self.create.channel())
                 .await
@@ -282,6 +286,24 @@ impl Import {
             ..self.following.order()
         };
         Ok((dump, order))
+    }
+
+    /// `tables` are those whose defaults depend on the time zone.
+    fn check_time_zone(&self, tables: &[String], session: &Session) -> Result<(), Failure> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let found = Kind::UnknownTimeZone.because(format!(
+            "the source's time zone is not known, and defaults in {} store the local time, so {} may date new rows \
+             differently",
+            some_names(tables),
+            self.create.slug
+        ));
+        session.check_consequences(&[found], self.create.trial.dry_run).map_err(|failure| {
+            self.refused(failure).fix(
+                "add --database-setting timezone=ZONE, with the zone that the application's sessions had",
+            )
+        })
     }
 
     async fn dry_run(

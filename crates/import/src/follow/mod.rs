@@ -22,6 +22,7 @@ mod error;
 mod former;
 mod history;
 mod needs;
+mod other_slots;
 mod own_wal;
 mod queue;
 mod server;
@@ -59,6 +60,8 @@ pub struct Options {
     /// The import gives up if its slot makes the source retain more than this many bytes of WAL.
     pub max_retained_wal: u64,
     pub accept_differences: Accept,
+    /// The slots of other tools that the switch does not wait for.
+    pub abandoned_slots: Vec<String>,
     /// Whether the agent and the registry can record when the source was closed.
     pub records_pause: bool,
 }

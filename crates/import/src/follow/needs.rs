@@ -6,14 +6,13 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::plan;
-use reeve_database::online::source::PREFIX;
 use reeve_database::online::tables::{self, Tables};
 use sqlx::{PgConnection, Row};
 
-use super::FollowError;
 use super::closing::{self, Closer};
 use super::queue::{self, Free};
 use super::source::{Foreign, failed, refused};
+use super::{FollowError, other_slots};
 use crate::pg_dump::{INSTALL, PgDump};
 
 /// An import needs this many replication slots, and as many WAL senders. One slot streams the changes. The second slot
@@ -30,9 +29,6 @@ const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS
             WHEN to_regrole('azure_pg_admin') IS NOT NULL THEN 'azure' ELSE '' END AS provider, \
         EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes \
     FROM pg_roles, pg_database d WHERE rolname = current_user AND datname = current_database()";
-/// The database's logical slots, except those of imports, whose names begin with `$1`.
-const OTHER_SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots \
-    WHERE database = current_database() AND NOT starts_with(slot_name::text, $1) ORDER BY 1";
 /// This query and the next two take the OIDs of the relations as `$1`.
 const OTHER_OWNERS: &str = "SELECT DISTINCT relowner::regrole::text FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1";
@@ -63,8 +59,9 @@ pub struct Plan<'a> {
     pub published: usize,
     /// The tables that get `REPLICA IDENTITY FULL`.
     pub keyless: Vec<String>,
-    /// The logical slots of other tools. Their consumers cannot connect once the database is closed.
-    pub other_slots: Vec<String>,
+    /// The logical slots of other tools from which no consumer is streaming. A consumer cannot connect once the
+    /// database is closed.
+    pub idle_slots: Vec<String>,
     pub notes: Vec<String>,
 }
 
@@ -125,14 +122,13 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
         return Ok(Needs { list: needs, plan: None });
     };
     let keyless = plan::keyless(&foreign.source, &mut inside, &tables).await.map_err(failed)?;
-    let other_slots: Vec<String> =
-        sqlx::query_scalar(OTHER_SLOTS).bind(PREFIX).fetch_all(&mut *inside).await.map_err(refused)?;
+    let idle_slots = other_slots::idle(&mut inside, &foreign.database).await.map_err(refused)?;
     let plan = Plan {
         closer,
         name: foreign.source.name().to_owned(),
         published: tables.published.len(),
         keyless: keyless.into_iter().map(|table| table.to_string()).collect(),
-        other_slots,
+        idle_slots,
         notes,
     };
     Ok(Needs { list: needs, plan: Some(plan) })

@@ -11,10 +11,10 @@ use reeve_database::online::switch::{Permission, Switch};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::FollowError;
 use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
-use super::source::failed;
+use super::source::{failed, refused};
+use super::{FollowError, other_slots};
 
 /// The registry's permission to close the source expires after this time. The source must stay open while the registry
 /// is unreachable, because only the registry can activate the tenant.
@@ -112,7 +112,7 @@ async fn permission(run: &Run<'_>, operation: v1::Operation) -> Result<Permissio
     check_running(&operation)?;
     let status = operation.move_status.unwrap_or_default();
     let obstacle = match (status.may_switch, run.options.is_switch_manual) {
-        (true, _) => run.closer.obstacle().await.map_err(failed)?,
+        (true, _) => obstacle_on_source(run, status.switch_forced).await?,
         (false, true) => Some(format!("`reeve tenant switch {}`", run.options.slug)),
         (false, false) => Some("the maintenance window".to_owned()),
     };
@@ -122,4 +122,15 @@ async fn permission(run: &Run<'_>, operation: v1::Operation) -> Result<Permissio
         comparisons_requested: status.comparisons_requested,
         waiting_for: obstacle.unwrap_or_default(),
     })
+}
+
+async fn obstacle_on_source(run: &Run<'_>, is_forced: bool) -> Result<Option<String>, FollowError> {
+    let obstacle = run.closer.obstacle().await.map_err(failed)?;
+    if obstacle.is_some() || is_forced {
+        return Ok(obstacle);
+    }
+    let mut session = run.closer.session.lock().await;
+    other_slots::obstacle(&mut session, &run.foreign.database, &run.options.abandoned_slots)
+        .await
+        .map_err(refused)
 }

@@ -18,7 +18,7 @@ pub struct Switch {
     /// The tenant's id or slug
     tenant: String,
     /// End the transactions that outlast the move's --transaction-wait; they are rolled back. A change stream that is
-    /// behind gets a gap
+    /// behind gets a gap, and an import does not wait for the source's other replication slots
     #[arg(long)]
     force: bool,
     /// Compare the copy with its source again, and do not switch; a difference ends the move

@@ -77,7 +77,7 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     old.sql(DATABASE, "CREATE POLICY positive ON invoice USING (amount >= 0)")?;
     old.sql(DATABASE, "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')")?;
     let listed = [
-        "replication slots: debezium. Let them catch up",
+        "debezium (needs --accept-data-loss)",
         "✓ wal_level",
         "REPLICA IDENTITY FULL",
         "public.event",
@@ -86,6 +86,8 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     ];
     let dry_run = Running::start(&mut import(app, "acme", &old.url(), "--dry-run"))?;
     dry_run.expect(0, &listed).await?;
+    let refused = Running::start(&mut import(app, "acme", &old.url(), ""))?;
+    refused.expect(4, &["debezium (--accept-data-loss)"]).await?;
     old.sql(DATABASE, "SELECT pg_drop_replication_slot('debezium')")?;
     let as_in_the_channel = "DROP POLICY positive ON invoice; \
         ALTER TABLE invoice DISABLE ROW LEVEL SECURITY, NO FORCE ROW LEVEL SECURITY";
@@ -122,8 +124,15 @@ async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Comma
         .await?;
         ensure!(old.state()? == "t|" && old.leftovers()? == "1|1|1", "{}", old.leftovers()?);
         old.sql(DATABASE, "REFRESH MATERIALIZED VIEW total")?;
-        is_switching.store(true, Ordering::Relaxed);
+        old.sql(DATABASE, "SELECT pg_create_logical_replication_slot('late', 'pgoutput')")?;
         app.expect("tenant switch acme --no-wait", 0, &[])?;
+        until("the switch to wait for the other slot", TIMEOUT, async || {
+            let status = super::operation(app, &id).await?.move_status.unwrap_or_default();
+            Ok(status.progress.filter(|progress| progress.waiting_for.contains("replication slot late")))
+        })
+        .await?;
+        is_switching.store(true, Ordering::Relaxed);
+        old.sql(DATABASE, "SELECT pg_drop_replication_slot('late')")?;
         running.expect(0, &["refuses new sessions"]).await
     };
     let (acknowledged, output) = tokio::try_join!(write, follow)?;

@@ -73,12 +73,13 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;
     let FollowArgs { switching, max_retained_wal, .. } = import.following;
-    let closer = needs::show(
+    let (closer, abandoned_slots) = needs::show(
         signals.or(Needs::check(&foreign, switching.max_pause)).await?,
         &leftovers,
         max_retained_wal,
         session,
     )?;
+    needs::check_idle_slots(&abandoned_slots, import, session)?;
     if import.create.trial.dry_run {
         // Close these connections before the dry run reads the whole source database. While they are open, a real
         // import of that database cannot start.
@@ -99,6 +100,7 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
             import.differences.accepts_any(),
             import.differences.accept_row_differences,
         ),
+        abandoned_slots,
         records_pause: version >= Some(RELEASE_0_4),
     };
     let run = Run::new(&foreign, &closer, options, session);

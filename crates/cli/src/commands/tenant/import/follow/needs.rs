@@ -1,18 +1,21 @@
 //! Prints what `tenant import --follow` requires of the source database, and what it will create and alter there.
 
+use reeve_domain::consequence::{Kind, some_names};
 use reeve_import::follow::{Closer, Need, Needs, Plan, SLOTS};
 
+use crate::commands::tenant::import::Import;
 use crate::failure::{Exit, Failure};
 use crate::output::bytes;
 use crate::session::{Colour, Session};
 
-/// Prints the requirements, and fails unless all are met. Then prints the planned changes to the source.
+/// Prints the requirements, and fails unless all are met. Then prints the planned changes to the source. Also returns
+/// the slots of other tools from which no consumer is streaming.
 pub(super) fn show<'a>(
     needs: Needs<'a>,
     leftovers: &[String],
     max_retained_wal: u64,
     session: &Session,
-) -> Result<Closer<'a>, Failure> {
+) -> Result<(Closer<'a>, Vec<String>), Failure> {
     session.say("The import needs:");
     for Need { what, remedy } in &needs.list {
         match remedy {
@@ -23,7 +26,7 @@ pub(super) fn show<'a>(
         }
     }
     let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
-    let Some(Plan { closer, name, published, keyless, other_slots, notes }) = needs.plan else {
+    let Some(Plan { closer, name, published, keyless, idle_slots, notes }) = needs.plan else {
         let why = format!("it does not meet {unmet} of the requirements above; nothing was changed");
         return Err(Failure::new(Exit::Conflict, "the source cannot be followed", why)
             .fix("meet those requirements, or import without --follow"));
@@ -47,13 +50,23 @@ pub(super) fn show<'a>(
     for note in notes {
         session.say(&format!("note: {}", note.replace(char::is_control, "?")));
     }
-    if !other_slots.is_empty() {
-        session.complain(&format!(
-            "warning: the switch does not wait for the consumers of these replication slots: {}. Let them \
-             catch up, and keep them connected, because the closed database refuses new connections. Drop a \
-             slot only once its consumer has read everything, or its unsent changes are lost",
-            other_slots.join(", ")
-        ));
+    Ok((closer, idle_slots))
+}
+
+/// Fails if other tools' slots have no consumer, unless the user accepts that those tools miss changes.
+pub(super) fn check_idle_slots(slots: &[String], import: &Import, session: &Session) -> Result<(), Failure> {
+    if slots.is_empty() {
+        return Ok(());
     }
-    Ok(closer)
+    let found = Kind::DataLoss.because(format!(
+        "no consumer streams from these replication slots in the source of {}, and none can connect for the unread \
+         changes after the switch: {}",
+        import.create.slug,
+        some_names(slots)
+    ));
+    session.check_consequences(&[found], import.create.trial.dry_run).map_err(|failure| {
+        import
+            .refused(failure)
+            .fix("start the consumers, drop the slots that are no longer used, or add --accept-data-loss")
+    })
 }

@@ -51,7 +51,7 @@ pub const TO_REVIEW: &str = "; REVIEW: ";
 
 // Commands and reports.
 
-/// The start of the reason of a replication command that was allowed only because it had `accept_data_loss`.
+/// The start of the reason of a replication command that was allowed only because its caller accepted a loss of data.
 pub const ACCEPTING_DATA_LOSS: &str = "accepting data loss";
 /// The end of a node's report of a key file that must not be removed yet.
 pub const STILL_NEEDED: &str =
@@ -71,8 +71,6 @@ pub fn session(pid: u32) -> String {
 
 /// The end of the refusal of an approver.
 pub const ASK_ANOTHER_PERSON: &str = "; ask another person";
-/// Part of the refusal to give up the only healthy copy of a database.
-pub const IS_DAMAGED: &str = "is damaged";
 /// Part of the refusal of a command that needs a standby.
 pub const HAS_NO_STANDBY: &str = "has no standby";
 /// The start of the error of a store's test that failed only for WAL.
@@ -114,7 +112,6 @@ mod tests {
             (FAILED_READ, "PostgreSQL has read a page with a wrong checksum"),
             (session(7).as_str(), "session 7"),
             (ASK_ANOTHER_PERSON, "; ask another person"),
-            (IS_DAMAGED, "is damaged"),
             (HAS_NO_STANDBY, "has no standby"),
             (CANNOT_ARCHIVE_WAL, "cannot archive WAL"),
             (OIDC, "OIDC"),

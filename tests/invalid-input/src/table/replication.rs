@@ -99,7 +99,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("failover", ANY),
                 ("failover.to", EMPTY_OR_NOT),
                 ("failover.accept_data_loss", ANY),
-                // The registry reads this field only if `accept_data_loss` is set.
+                // The registry reads this field only if the call accepts a loss of data.
                 ("failover.confirm", ANY),
                 ("pause", FieldKind::Length(|_, _| false)),
                 ("set_lease", FieldKind::Length(|_, _| false)),

@@ -1,7 +1,7 @@
 //! `reeve group pause`, `resume`, `durability`, `remove-member` and `reinit`: changes a group's standbys and failover settings.
 
 use reeve_domain::group::external::features::Feature;
-use reeve_domain::machine::frozen_text::{HAS_NO_STANDBY, IS_DAMAGED};
+use reeve_domain::machine::frozen_text::HAS_NO_STANDBY;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -162,9 +162,7 @@ impl Change<'_> {
         };
         match session.api()?.groups().manage_replication(session.ask(request)).await {
             Ok(answer) => Ok(answer.into_inner().status.unwrap_or_default()),
-            Err(status) => {
-                Err(with_next_command(status.into(), self.group, &self.action).doing(&self.unchanged))
-            }
+            Err(status) => Err(with_next_command(status.into(), self.group).doing(&self.unchanged)),
         }
     }
 
@@ -207,17 +205,12 @@ impl Change<'_> {
     }
 }
 
-fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure {
+fn with_next_command(failure: Failure, group: &str) -> Failure {
     let fix = match (failure.reason, failure.field.as_deref()) {
         (Some(ErrorReason::Fenced), _) => format!("wait until `reeve group get {group}` shows a primary"),
-        (Some(ErrorReason::BadField), Some("accept_data_loss")) if failure.what.contains(IS_DAMAGED) => {
+        (Some(ErrorReason::ConsequencesNotAccepted), _) => {
             format!(
-                "see `reeve integrity status --group {group}`, or repeat this command with --accept-data-loss"
-            )
-        }
-        (Some(ErrorReason::BadField), Some("accept_data_loss")) if !matches!(action, Action::Failover(_)) => {
-            format!(
-                "start the members that `reeve group get {group}` waits for, or repeat this command with --accept-data-loss"
+                "see `reeve group get {group}`; to go on, repeat the command with the flag in parentheses"
             )
         }
         (Some(ErrorReason::BadField), Some("accept_data_loss")) => {

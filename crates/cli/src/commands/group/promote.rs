@@ -2,7 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1::manage_replication_request::{self as request, Action};
-use reeve_client::v1::{ReplicationPhase, ReplicationStatus};
+use reeve_client::v1::{ErrorReason, ReplicationPhase, ReplicationStatus};
 use reeve_domain::group::external::features::Feature;
 
 use super::config::Options;
@@ -81,18 +81,22 @@ pub(super) async fn failover(args: Failover, session: &Session) -> Result<(), Fa
     super::require(&args.promotion.group, Feature::Failover, session)
         .await
         .map_err(|failure| failure.doing(unchanged))?;
-    let action = Action::Failover(request::Failover {
-        to: args.promotion.to.clone().unwrap_or_default(),
-        accept_data_loss: args.accept_data_loss,
-        // `run` asks the user for this confirmation before it sends the request.
-        confirm: if args.accept_data_loss { args.promotion.group.clone() } else { String::new() },
-    });
+    let action = failover_action(&args.promotion, args.accept_data_loss);
     run(args.promotion, action, session).await
+}
+
+fn failover_action(args: &Promotion, accept_data_loss: bool) -> Action {
+    Action::Failover(request::Failover {
+        to: args.to.clone().unwrap_or_default(),
+        accept_data_loss,
+        // `run` asks the user for this confirmation before it sends the request.
+        confirm: if accept_data_loss { args.group.clone() } else { String::new() },
+    })
 }
 
 async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), Failure> {
     let Promotion { group, to, options, .. } = &args;
-    let change = Change {
+    let mut change = Change {
         group,
         action,
         reason: &options.reason,
@@ -105,7 +109,15 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
         status::replication(session, group).await.map_err(|failure| failure.doing(&change.unchanged))?;
     review_risk(&args, &change, &old, &before, session)?;
 
-    let begun = change.send(session).await?;
+    let begun = match change.send(session).await {
+        // A person has accepted the loss of data at the terminal, and must also type the group's name.
+        Err(failure) if failure.reason == Some(ErrorReason::ConfirmationMissing) => {
+            change.action = failover_action(&args, true);
+            review_risk(&args, &change, &old, &before, session)?;
+            change.send(session).await?
+        }
+        sent => sent?,
+    };
     let is_switchover = begun.phase() == ReplicationPhase::Switchover;
     let wanted = to.as_deref().or(is_switchover.then_some(&begun.next_primary));
     let role = if begun.external { "acting agent" } else { "primary" };

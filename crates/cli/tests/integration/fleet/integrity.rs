@@ -164,7 +164,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     follow(&app, switchover, &[("STANDBY", second)], 2, &["is damaged on"])?;
     app.expect(&format!("group switchover {GROUP} --confirm {GROUP}"), 2, &[])?;
     let failover = format!("group failover {GROUP} --to {second} --confirm {GROUP}");
-    app.expect(&failover, 2, &["is damaged on"])?;
+    app.expect(&failover, 4, &["is damaged on"])?;
     follow(&app, REINIT, &[("MEMBER", second)], 0, &[])?;
     wait_until_intact(&app).await?;
     fleet.wait_replicated(GROUP).await?;
@@ -172,9 +172,9 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     damage(&app, primary, "patient", 0).await?;
     follow(&app, CHECK, &[], 10, &["table public.patient"])?;
     app.eventually("tenant status hue", |status| condition(status)["grade"] == "bad").await?;
-    follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
+    follow(&app, REINIT, &[("MEMBER", second)], 4, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
-    app.expect(&remove, 2, &["only healthy copy"])?;
+    app.expect(&remove, 4, &["only healthy copy"])?;
     // Force the standby to clone the damaged primary. This could also happen without force if the damage were still
     // undetected. Cloning must fail with a checksum error, and the standby must keep its own data.
     let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");

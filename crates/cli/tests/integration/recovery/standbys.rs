@@ -43,7 +43,7 @@ async fn a_restored_registry_waits_for_the_members_with_the_newest_commits() -> 
     let remove = format!("group remove-member vn-1 {0} --confirm {0}", others[0]);
     for command in ["group durability vn-1 available", remove.as_str(), "group failover vn-1"] {
         let (code, output) = admin.code_and_output(command)?;
-        ensure!(code == Some(2) && output.contains("--accept-data-loss"), "{command}: {code:?} {output}");
+        ensure!(code == Some(4) && output.contains("--accept-data-loss"), "{command}: {code:?} {output}");
     }
 
     others.iter().try_for_each(|member| fleet.restore_host(member))?;
@@ -93,7 +93,7 @@ async fn a_restored_registry_waits_for_a_member_that_joined_after_its_backup() -
     ensure!(stale.await.is_err(), "the former primary accepts writes");
     let (code, output) =
         Admin::of(&fleet)?.code_and_output("group remove-member vn-1 vn-2 --confirm vn-2")?;
-    ensure!(code == Some(2) && output.contains("--accept-data-loss"), "{code:?} {output}");
+    ensure!(code == Some(4) && output.contains("--accept-data-loss"), "{code:?} {output}");
 
     fleet.join_again(new.name()).await?;
     fleet.restore_host(new.name())?;

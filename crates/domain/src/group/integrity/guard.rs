@@ -2,11 +2,11 @@
 //! commands and automatic actions from destroying the healthy copies on other members.
 
 use super::damage;
+use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
 use crate::group::replication::commands::Action;
 use crate::group::replication::{Observation, Role};
 use crate::ids::TenantId;
-use crate::machine::frozen_text::IS_DAMAGED;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
@@ -47,22 +47,10 @@ pub fn must_keep_data(state: &State, group: &Group, member: &Name) -> bool {
     leader.is_some_and(|leader| only_on(state, leader, member).next().is_some())
 }
 
-/// Refuses a command that would replace a healthy copy with a damaged one, unless the operator accepts the data loss.
-/// Returns whether the command causes such a loss.
-pub fn review(
-    state: &State,
-    group: &Group,
-    seen: &Observation,
-    action: &Action,
-    is_accepted: bool,
-) -> Result<bool, Refusal> {
-    match risk(state, group, seen, action) {
-        Some(risk) if !is_accepted => {
-            let why = format!("{risk}; follow the runbook DataDamaged, or accept the loss of data");
-            Err(Refusal::field("accept_data_loss", why))
-        }
-        risk => Ok(risk.is_some()),
-    }
+/// The consequence of a command that would replace a healthy copy with a damaged one.
+pub fn consequence(state: &State, group: &Group, seen: &Observation, action: &Action) -> Option<Consequence> {
+    let risk = risk(state, group, seen, action)?;
+    Some(Kind::DataLoss.because(format!("{risk}; the runbook DataDamaged has a safe way")))
 }
 
 fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Option<String> {
@@ -73,7 +61,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
         Action::Reinit(name) if group.has_member(name) => {
             let database = only_on(state, primary, name).next()?;
             Some(format!(
-                "{database} {IS_DAMAGED} on the primary {primary}, and a clone would replace the healthy copy on {name}"
+                "{database} is damaged on the primary {primary}, and a clone would replace the healthy copy on {name}"
             ))
         }
         Action::RemoveMember(name) if group.has_member(name) => {
@@ -86,16 +74,16 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
             };
             let database = only_on(state, primary, name).find(|database| !is_elsewhere(database))?;
             Some(format!(
-                "{database} {IS_DAMAGED} on the primary {primary}, and {name} may have the only healthy copy"
+                "{database} is damaged on the primary {primary}, and {name} may have the only healthy copy"
             ))
         }
         // Object to a failover only while the primary runs. If the primary is down, promoting a damaged standby is
         // better than having no primary.
-        Action::Failover { target, accept_data_loss: false } if has_role(primary, Role::Primary) => {
+        Action::Failover { target, .. } if has_role(primary, Role::Primary) => {
             let candidates = standbys().filter(|name| target.as_ref().is_none_or(|target| target == *name));
             let faults = candidates.map(|name| Some((name, standby_fault(state, group, name)?)));
             let (name, database) = *faults.collect::<Option<Vec<_>>>()?.first()?;
-            Some(format!("{database} {IS_DAMAGED} on {name}, and not on the primary {primary}"))
+            Some(format!("{database} is damaged on {name}, and not on the primary {primary}"))
         }
         _ => None,
     }

@@ -229,7 +229,7 @@ impl Replication {
         Ok(())
     }
 
-    fn check_failover(
+    pub(super) fn check_failover(
         &self,
         group: &Group,
         target: Option<&Name>,

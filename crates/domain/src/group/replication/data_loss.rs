@@ -1,39 +1,58 @@
-//! Refuses a command that would discard acknowledged commits, unless the operator accepts the loss.
+//! Finds out whether a command may discard acknowledged commits.
 //!
-//! The state machine checks a failover command itself. It cannot check the other commands, because their risk depends
-//! on the members' reports, which are not in State. The registry's leader checks those commands here, before it
+//! The state machine also checks a failover command itself. It cannot check the other commands, because their risk
+//! depends on the members' reports, which are not in State. The registry's leader checks the commands here, before it
 //! proposes them.
 
 use super::commands::Action;
+use super::suspect::MAY_BE_DAMAGED;
 use super::{Durability, Observation, Phase, Quorum, Replication, Role};
+use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
-use crate::machine::refusal::Refusal;
 use crate::values::Name;
 
-/// Returns the action to propose, and whether that action may discard acknowledged commits.
-pub fn review(
+pub fn consequence(
     group: &Group,
     replication: &Replication,
     seen: &Observation,
-    action: Action,
-    is_accepted: bool,
-) -> Result<(Action, bool), Refusal> {
-    if let Action::Failover { target, accept_data_loss: false } = &action {
-        replication.check_not_suspect(group, target.as_ref())?;
-    }
-    let Some(risk) = risk(group, replication, seen, &action) else {
-        return Ok((action, false));
-    };
-    if !is_accepted {
-        let why = format!("this may discard acknowledged commits: {risk}; wait, or accept the loss of data");
-        return Err(Refusal::field("accept_data_loss", why));
-    }
-    Ok(match action {
-        Action::SetDurability(durability) if replication.is_restored() => {
-            (Action::ForceDurability(durability), true)
+    action: &Action,
+) -> Option<Consequence> {
+    let risk = match action {
+        Action::Failover { target, accept_data_loss } => {
+            risk_of_failover(group, replication, target.as_ref(), *accept_data_loss)?
         }
-        other => (other, true),
-    })
+        _ => risk(group, replication, seen, action)?,
+    };
+    Some(Kind::DataLoss.because(format!("this may discard acknowledged commits: {risk}")))
+}
+
+/// The form of an action that goes ahead in spite of its consequence.
+pub fn forced(replication: &Replication, action: Action) -> Action {
+    match action {
+        Action::SetDurability(durability) if replication.is_restored() => Action::ForceDurability(durability),
+        Action::Failover { target, .. } => Action::Failover { target, accept_data_loss: true },
+        other => other,
+    }
+}
+
+fn risk_of_failover(
+    group: &Group,
+    replication: &Replication,
+    target: Option<&Name>,
+    is_forced: bool,
+) -> Option<String> {
+    // The state machine refuses such a failover, whatever is accepted.
+    replication.check_failover(group, target, true).ok()?;
+    if let Some(name) = replication.suspect_candidate(group, target) {
+        return Some(format!("{name} {MAY_BE_DAMAGED}, and is not rebuilt yet"));
+    }
+    if replication.check_failover(group, target, false).is_err() {
+        let why = "only a synchronous standby in the primary's region is known to have them all; switch over \
+                   instead if the primary is alive";
+        return Some(why.to_owned());
+    }
+    is_forced
+        .then(|| "a forced failover does not wait for a standby that is known to have them all".to_owned())
 }
 
 fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &Action) -> Option<String> {

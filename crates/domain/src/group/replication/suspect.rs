@@ -50,15 +50,21 @@ impl Replication {
         group.is_promotable(name) && !self.is_suspect(name)
     }
 
-    /// Refuses to change the primary if the named target is a suspect. Without a target, refuses if all the standbys
-    /// that could be chosen are suspects.
-    pub(super) fn check_not_suspect(&self, group: &Group, target: Option<&Name>) -> Result<(), Refusal> {
+    /// The named target if it is a suspect. Without a target, a suspect if all the standbys that could be chosen are
+    /// suspects.
+    pub(super) fn suspect_candidate<'a>(&self, group: &'a Group, target: Option<&Name>) -> Option<&'a Name> {
         let could_be_chosen = |name: &&Name| match target {
             Some(target) => target == *name,
             None => group.is_promotable(name) && self.share_region(name, &group.primary),
         };
-        let candidates = || group.standbys().map(|member| &member.name).filter(could_be_chosen);
-        match candidates().next().filter(|_| candidates().all(|name| self.is_suspect(name))) {
+        let candidates: Vec<&Name> =
+            group.standbys().map(|member| &member.name).filter(could_be_chosen).collect();
+        candidates.first().copied().filter(|_| candidates.iter().all(|name| self.is_suspect(name)))
+    }
+
+    /// Refuses a switchover that would promote a suspect.
+    pub(super) fn check_not_suspect(&self, group: &Group, target: Option<&Name>) -> Result<(), Refusal> {
+        match self.suspect_candidate(group, target) {
             Some(name) => {
                 let why = format!(
                     "{name} {MAY_BE_DAMAGED}, and is not rebuilt yet; see `reeve group get {}`",

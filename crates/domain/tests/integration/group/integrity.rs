@@ -153,9 +153,7 @@ fn a_command_that_would_discard_a_healthy_copy_in_favour_of_a_damaged_copy_is_re
         }
         let (state, case) = (&world.state, format!("{damaged:?} {down} {action:?}"));
         let (group, standby) = (&state.groups[&name("vn-1")], name("vn-2"));
-        let review = |is_accepted| guard::review(state, group, &seen, &action, is_accepted);
-        assert_eq!(review(false).is_err(), is_refused, "{case}");
-        assert_eq!(review(true), Ok(is_refused), "{case}");
+        assert_eq!(guard::consequence(state, group, &seen, &action).is_some(), is_refused, "{case}");
 
         let [on_primary, on_standby] = ["vn-1", "vn-2"].map(|member| damaged.contains(&member));
         let is_no_target = guard::check_target(state, group, &standby).is_err();

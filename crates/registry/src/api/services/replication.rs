@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reeve_convert::replication::{self as convert, LeaderView, RequestedAction};
 use reeve_domain::cluster::version;
+use reeve_domain::consequence::Kind;
 use reeve_domain::group::Group;
 use reeve_domain::group::external::handover;
 use reeve_domain::group::integrity::guard;
@@ -164,11 +165,21 @@ pub(crate) async fn manage(
     let mut reason = parse::reason(wire.reason.clone())?;
     let requested = convert::action_from_wire(wire.action.as_ref())?;
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
-        && failover.accept_data_loss
-    {
-        parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only)?;
+    let failover = match &wire.action {
+        Some(manage_replication_request::Action::Failover(failover)) => Some(failover),
+        _ => None,
+    };
+    let confirm_failover = || match failover {
+        Some(failover) => parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only),
+        None => Ok(()),
+    };
+    let is_field_set = failover.map_or(wire.accept_data_loss, |failover| failover.accept_data_loss);
+    if is_field_set {
+        confirm_failover()?;
     }
+    let mut call = call.clone();
+    call.accept_if(Kind::DataLoss, is_field_set);
+    let call = &call;
     if let Some(manage_replication_request::Action::ResumeReverted(resume)) = &wire.action {
         parse::confirmed(&resume.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
@@ -181,6 +192,7 @@ pub(crate) async fn manage(
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
+    let mut consequences = Vec::new();
     let action = match requested {
         RequestedAction::Policy(edits) => {
             let group = name.clone();
@@ -210,16 +222,22 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
         RequestedAction::Other(action) => {
-            let replaces_healthy = guard::review(&state, group, &view.seen, &action, wire.accept_data_loss);
-            let replaces_healthy = replaces_healthy.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let replication = state.replication_of(group);
-            let reviewed = data_loss::review(group, &replication, &view.seen, action, wire.accept_data_loss);
-            let (action, may_lose) = reviewed.map_err(|refusal| reeve_convert::refusal(&refusal))?;
-            if may_lose || replaces_healthy {
-                let separator = if reason.is_empty() { "" } else { "; " };
-                reason = format!("{ACCEPTING_DATA_LOSS}{separator}{reason}");
+            consequences.extend(guard::consequence(&state, group, &view.seen, &action));
+            consequences.extend(data_loss::consequence(group, &replication, &view.seen, &action));
+            if consequences.is_empty() {
+                action
+            } else {
+                if call.accepts(Kind::DataLoss) {
+                    confirm_failover()?;
+                }
+                // A forced failover's command shows by itself that the loss was accepted.
+                if failover.is_none() {
+                    let separator = if reason.is_empty() { "" } else { "; " };
+                    reason = format!("{ACCEPTING_DATA_LOSS}{separator}{reason}");
+                }
+                data_loss::forced(&replication, action)
             }
-            action
         }
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
@@ -256,7 +274,7 @@ pub(crate) async fn manage(
         }
     };
     let order = Manage { group: name.clone(), action, reason };
-    let intent = Intent::new(Command::ManageReplication(order)).once(key);
+    let intent = Intent::new(Command::ManageReplication(order)).once(key).with_consequences(consequences);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::ManageReplicationResponse { status: Some(shown(ctx, &answered.state, &name, &view)?) })
 }

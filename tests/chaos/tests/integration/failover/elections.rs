@@ -105,7 +105,7 @@ async fn a_member_in_another_region_is_promoted_only_by_an_operator() -> Result<
         .await
         .err()
         .context("a failover without consent to data loss was accepted")?;
-    ensure!(refusal.message().contains("loss of data"), "{refusal}");
+    ensure!(refusal.message().contains("may discard acknowledged commits"), "{refusal}");
     group.manage(forced_failover(remote.name())).await?;
     ensure!(group.wait_failover(&primary).await? == remote.name());
     one_writer_per_group::verify(&group.sampler.samples())?;

@@ -53,7 +53,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
     let group = &world.state.groups[&name("vn-1")];
     for action in [remove.clone(), Action::SetDurability(None)] {
         let replication = world.state.replication_of(group);
-        assert!(data_loss::review(group, &replication, &stopped, action, false).is_err());
+        assert!(data_loss::consequence(group, &replication, &stopped, &action).is_some());
     }
     world.say(manage(remove)).outcome.unwrap();
     assert_eq!(decide(&world), Decision::Healthy);

@@ -133,13 +133,18 @@ fn members_that_may_have_wal_from_another_promotion_are_cloned_again() {
 }
 
 #[test]
-fn a_command_that_may_discard_commits_is_refused_unless_the_operator_accepts_the_loss() {
+fn a_command_that_may_discard_commits_has_a_consequence() {
     type Change = fn(&mut Scenario) -> &mut Scenario;
     let set = |durability| Action::SetDurability(Some(durability));
     let (remove, reinit) = (|m: &str| Action::RemoveMember(name(m)), |m: &str| Action::Reinit(name(m)));
     let healthy: Change = |s| s.primary("a", "b c r");
     #[rustfmt::skip]
-    let cases: [(bool, Change, Action, &str); 14] = [
+    let cases: [(bool, Change, Action, &str); 19] = [
+        (false, healthy, failover(None, false), ""),
+        (false, healthy, failover(None, true), "a forced failover"),
+        (false, healthy, failover(Some("r"), false), "only a synchronous standby"),
+        (false, healthy, failover(Some("a"), true), ""),
+        (false, |s| s.make_async(), failover(None, false), "only a synchronous standby"),
         (true, |s| s.stopped("a"), set(Durability::Available), "would resume without"),
         (true, |s| s.stopped("a"), remove("r"), "r may have commits"),
         (true, |s| s.stopped("a"), reinit("b"), "b may have commits"),
@@ -158,22 +163,19 @@ fn a_command_that_may_discard_commits_is_refused_unless_the_operator_accepts_the
     for (is_restored, change, action, expected) in cases {
         let mut scenario = if is_restored { restored() } else { Scenario::new() };
         let s = change(&mut scenario);
-        let review =
-            |is_accepted| data_loss::review(&s.group, &s.replication, &s.seen, action.clone(), is_accepted);
-        match review(false) {
-            Ok(reviewed) => assert_eq!((reviewed, ""), ((action.clone(), false), expected)),
-            Err(refusal) => {
+        match data_loss::consequence(&s.group, &s.replication, &s.seen, &action) {
+            None => assert_eq!("", expected, "{action:?}"),
+            Some(found) => {
                 assert!(
-                    !expected.is_empty() && refusal.to_string().contains(expected),
-                    "{action:?}: {refusal}"
+                    !expected.is_empty() && found.description.contains(expected),
+                    "{action:?}: {found:?}"
                 );
-                assert!(review(true).unwrap().1, "{action:?}");
             }
         }
     }
 
     let mut s = restored();
-    let accepted = data_loss::review(&s.group, &s.replication, &s.seen, set(Durability::Available), true);
-    s.must(accepted.unwrap().0).holds("a", 1, 5).expire().commit();
+    let accepted = data_loss::forced(&s.replication, set(Durability::Available));
+    s.must(accepted).holds("a", 1, 5).expire().commit();
     assert_eq!(s.decision(), "promote a with async ");
 }

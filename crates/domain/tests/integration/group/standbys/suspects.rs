@@ -129,9 +129,9 @@ fn only_a_forced_failover_promotes_a_suspect() {
     for target in [None, Some(name("vn-3"))] {
         let switchover = switchover_target(&group, replication(&world), &seen, target.as_ref());
         let failover = Action::Failover { target, accept_data_loss: false };
-        let failover = data_loss::review(&group, replication(&world), &seen, failover, false);
-        for refusal in [switchover.unwrap_err(), failover.unwrap_err()] {
-            assert!(refusal.to_string().contains("is not rebuilt yet"), "{refusal}");
+        let failover = data_loss::consequence(&group, replication(&world), &seen, &failover);
+        for why in [switchover.unwrap_err().to_string(), failover.unwrap().description] {
+            assert!(why.contains("is not rebuilt yet"), "{why}");
         }
     }
     let standbys = [("vn-2", 9), ("vn-3", 9)];

@@ -7,6 +7,7 @@ use reeve_convert as convert;
 use reeve_domain::group::replication::{LEASE_MS, Lsn, Position, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision};
+use reeve_proto::review::{self, Accepted};
 use reeve_proto::v1::ReplicationPhase as Phase;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::manage_replication_request::{Action, Failover, Switchover};
@@ -226,6 +227,36 @@ async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
     assert_eq!(removed.unwrap().members.len(), 1);
     let refused = one.send(convert::replication::report(&stopped)).await.unwrap_err();
     assert_eq!(reason(&refused), "PRINCIPAL_REVOKED");
+}
+
+#[tokio::test]
+async fn a_failover_that_accepts_data_loss_in_the_metadata_needs_the_typed_name_too() {
+    let (node, ..) = pair().await;
+    let asynchronous = Action::SetDurability(v1::Durability::Async as i32);
+    let send = async |request_id: &str, action: Action, accepted: &str| {
+        let request = v1::ManageReplicationRequest {
+            request_id: request_id.into(),
+            group: "vn-1".into(),
+            action: Some(action),
+            ..Default::default()
+        };
+        let request = review::accepting(tonic::Request::new(request), &Accepted::parse(accepted));
+        GroupServiceClient::new(node.channel_as(ADMIN)).manage_replication(request).await
+    };
+    send("d-1", asynchronous, "data_loss").await.unwrap();
+    let one = Member::of(&node, "vn-1");
+    until(async || {
+        let quorum = one.sync(&primary(1, "vn-2")).await.0.quorum.unwrap();
+        (!quorum.synchronous).then_some(())
+    })
+    .await;
+
+    let failover =
+        |confirm: &str| Action::Failover(Failover { confirm: confirm.into(), ..Default::default() });
+    assert_eq!(reason(&send("f-1", failover("vn-1"), "").await.unwrap_err()), "CONSEQUENCES_NOT_ACCEPTED");
+    assert_eq!(reason(&send("f-1", failover(""), "data_loss").await.unwrap_err()), "CONFIRMATION_MISSING");
+    let begun = send("f-1", failover("vn-1"), "data_loss").await.unwrap().into_inner();
+    assert_eq!(begun.status.unwrap().phase(), Phase::Electing);
 }
 
 #[tokio::test]

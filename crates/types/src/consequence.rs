@@ -41,6 +41,7 @@ kinds! {
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
+    UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
 }
 
 impl Kind {

@@ -12,12 +12,12 @@ use reeve_domain::cluster::agent_record::NUMBER_MAX;
 use reeve_domain::group::policy::Edit;
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{
-    Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus, lease,
+    Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus, lease, unlogged,
 };
 use reeve_domain::group::reverted::Requested;
 use reeve_domain::group::{Group, admission};
 use reeve_domain::values::Name;
-use reeve_domain::{Epoch, Revision, State};
+use reeve_domain::{Epoch, Revision, State, TenantId};
 pub use status::{LeaderView, external_status, status};
 
 use crate::text::plain;
@@ -95,7 +95,27 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
         lease_ms: from.lease_ms,
         peers: from.peers.iter().map(Name::to_string).collect(),
         reinit_revision: from.reinit_revision.0,
+        unlogged: from.unlogged.as_ref().map(unlogged_scan),
         ..Default::default()
+    }
+}
+
+pub fn unlogged_scan(from: &unlogged::Scan) -> v1::replication_report::Unlogged {
+    v1::replication_report::Unlogged {
+        age_ms: from.age_ms,
+        exists: from.exists,
+        tenant_count: from.tenant_count,
+        tenant_ids: from.tenants.iter().map(TenantId::to_string).collect(),
+    }
+}
+
+fn unlogged_scan_from_wire(wire: &v1::replication_report::Unlogged) -> unlogged::Scan {
+    let named = wire.tenant_ids.iter().take(unlogged::NAMED_MAX);
+    unlogged::Scan {
+        age_ms: wire.age_ms,
+        exists: wire.exists,
+        tenant_count: wire.tenant_count,
+        tenants: named.filter_map(|id| TenantId::parse(id).ok()).collect(),
     }
 }
 
@@ -157,6 +177,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         lease_ms: wire.lease_ms,
         peers,
         reinit_revision: Revision(wire.reinit_revision),
+        unlogged: wire.unlogged.as_ref().map(unlogged_scan_from_wire),
     };
     let text = |text: &str| plain(&text.chars().take(TEXT_CHARS_MAX).collect::<String>());
     let details = ReportDetails {

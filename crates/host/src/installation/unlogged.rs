@@ -1,4 +1,4 @@
-//! Repairs the unlogged sequences that a promotion leaves unreadable.
+//! Finds the files of unlogged relations, and repairs the unlogged sequences that a promotion leaves unreadable.
 //!
 //! A promotion resets each unlogged relation by copying its init fork from disk. But WAL replay does not flush a
 //! sequence's init fork to disk. If a sequence was created after the last restartpoint, the promotion therefore copies
@@ -25,6 +25,11 @@ impl Installation {
         let base = self.settings.data_dir.join("base");
         spawn_blocking(move || init_forks(&base))
     }
+
+    /// Whether any database has an unlogged table or sequence.
+    pub(crate) async fn has_unlogged_relations(&self) -> Result<bool, Error> {
+        Ok(!self.find_init_forks().await.map_err(io::Error::from)??.is_empty())
+    }
 }
 
 /// Resets each unlogged sequence whose page is all zeros. Call this after a promotion and before tenants are admitted.
@@ -47,18 +52,25 @@ pub(crate) async fn repair_unlogged_sequences(server: &Server, forks: InitForks)
 fn init_forks(base: &Path) -> io::Result<Vec<PathBuf>> {
     let mut forks = Vec::new();
     for database in fs::read_dir(base)? {
-        // The folder of temporary files may vanish.
-        for file in fs::read_dir(database?.path()).into_iter().flatten() {
-            let file = file?;
-            if file.file_name().as_encoded_bytes().ends_with(b"_init") {
-                forks.push(file.path());
-            }
+        forks.extend(init_forks_in(&database?.path())?);
+    }
+    Ok(forks)
+}
+
+/// Every unlogged relation has an init fork, from which a recovery resets it.
+pub(crate) fn init_forks_in(database: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut forks = Vec::new();
+    // The folder of a dropped database, or of temporary files, may vanish.
+    for file in fs::read_dir(database).into_iter().flatten() {
+        let file = file?;
+        if file.file_name().as_encoded_bytes().ends_with(b"_init") {
+            forks.push(file.path());
         }
     }
     Ok(forks)
 }
 
-fn main_fork(init_fork: &Path) -> PathBuf {
+pub(crate) fn main_fork(init_fork: &Path) -> PathBuf {
     let name = init_fork.file_name().unwrap_or_default().to_string_lossy();
     init_fork.with_file_name(name.trim_end_matches("_init"))
 }

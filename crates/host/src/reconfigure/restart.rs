@@ -31,7 +31,7 @@ pub(super) async fn restart_for_update(host: &Host) -> Result<(), Error> {
         return Ok(());
     }
     // A primary restarts in place, that is, without a failover. The registry requests this restart only if no standby
-    // can take over. Otherwise it orders a switchover.
+    // can take over, or if there are unlogged tables. Otherwise it orders a switchover.
     end_postmaster(host, host.leads_standbys()).await?;
     host.supervisor().bring_up().await
 }
@@ -46,7 +46,9 @@ pub(super) async fn end_postmaster_on_request(host: &Host) -> Result<(), Error> 
         };
         let _ = timeout(LIMITS_WAIT_MAX, replayed).await;
     }
-    let in_place = host.leads_standbys() && !limits_to_lower(host).await?.is_empty();
+    // A switchover would empty unlogged tables. Even an empty one counts, because it may get rows until the shutdown.
+    let in_place = host.leads_standbys()
+        && (!limits_to_lower(host).await?.is_empty() || host.installation().has_unlogged_relations().await?);
     end_postmaster(host, in_place).await
 }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_database::server::settings::OF_WAL_RECEIVER;
 use reeve_domain::group::replication::Role;
+use reeve_domain::group::replication::unlogged::Scan;
 use reeve_proto::v1::replication_report::Standby;
 use reeve_proto::v1::{self, MemberRole, ReplicationReport};
 use tokio::runtime::Handle;
@@ -80,6 +81,8 @@ pub(super) struct Memory {
     pub awaits_archiver: bool,
     /// Set if this standby's `wal_level` is too low, or if an operator has turned `hot_standby_feedback` off.
     pub cannot_sync_slots: bool,
+    /// The last scan for unlogged tables, and when it began.
+    pub unlogged: Option<(Instant, Scan)>,
 }
 
 /// The state that a member is trying to reach. The member's work is cancelled only when the goal changes.
@@ -301,6 +304,10 @@ impl Member {
             needed_wal_mb: self.host.members().needed_wal_mb(),
             peers: saved.topology.peer_names(),
             reinit_revision: saved.reinit_done,
+            unlogged: memory.unlogged.as_ref().map(|(began, scan)| v1::replication_report::Unlogged {
+                age_ms: began.elapsed().as_millis() as u64,
+                ..reeve_convert::replication::unlogged_scan(scan)
+            }),
             diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {
                 path: wal.path.display().to_string(),
                 timeline: wal.timeline,

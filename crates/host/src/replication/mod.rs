@@ -23,6 +23,7 @@ mod streams;
 mod sync;
 mod timeline;
 mod topology;
+mod unlogged;
 
 pub use self::startup::{expect_group, learn_group};
 
@@ -202,6 +203,7 @@ impl Replicator {
         tasks.spawn("replication", member.clone().run());
         tasks.spawn("member health", member.clone().check_health());
         tasks.spawn("setting overrides", member.clone().undo_overrides());
+        tasks.spawn("unlogged tables", member.clone().watch_unlogged());
         tasks.spawn("wal_level", member.clone().follow_wal_level());
         Ok(Replicator { member })
     }

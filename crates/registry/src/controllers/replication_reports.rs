@@ -218,6 +218,9 @@ impl TermReports {
             if let Some(last) = self.members.get(name).filter(|last| last.is_fresh(now)) {
                 let mut report = last.report.clone();
                 report.standbys.retain(|standby, _| standby != name && group.has_member(standby));
+                if let Some(scan) = &mut report.unlogged {
+                    scan.age_ms = scan.age_ms.saturating_add(age_ms(last.arrived, now));
+                }
                 let role = ReportedRole { role: report.role, for_ms: age_ms(last.role_since, last.arrived) };
                 view.roles.insert(name.clone(), role);
                 view.seen.reports.insert(name.clone(), report);

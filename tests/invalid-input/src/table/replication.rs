@@ -49,6 +49,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 // The registry accepts any text here. It truncates the text and makes it printable.
                 ("report.error", FieldKind::Text(|_| true)),
                 ("report.diverged.*", ANY),
+                ("report.unlogged.*", ANY),
             ],
         },
         RpcSpec {

@@ -18,8 +18,8 @@ const SWITCHOVER_HELP: &str = "Examples:
   reeve group switchover vn-1 --to vn-2 --reason 'kernel update'
 
 The primary shuts down cleanly, which closes all its connections, and rejoins as a standby. No
-commit is lost. The exit code is 8 if the primary does not change, and 4 if a member other than
-the requested one takes over.
+commit is lost, but unlogged tables are emptied. The exit code is 8 if the primary does not change,
+and 4 if a member other than the requested one takes over.
 
 In an external group, a spare agent becomes the acting agent. The provider's server is not touched.";
 

@@ -12,7 +12,7 @@ use crate::session::Session;
 /// Restart a group's PostgreSQL, and apply the settings that need a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. If a limit such as max_connections is being lowered, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. A primary that has unlogged tables restarts in place instead, which keeps their rows. If a limit such as max_connections is being lowered, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name
@@ -38,7 +38,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     let order = if statuses.any(|status| status.lowers_limits) {
         ": the primary first, because a limit is being lowered, then the standbys one at a time"
     } else if is_rolling {
-        ": the standbys one at a time, then the primary by a switchover"
+        ": the standbys one at a time, then the primary"
     } else {
         ""
     };

@@ -50,6 +50,7 @@ async fn operators_manage_standbys_and_psql_follows_the_primary() -> Result<()> 
     pause_and_durability(&fleet, &admin).await?;
     failover_and_restart(&fleet, &admin).await?;
     reinit_and_remove(&fleet, &admin).await?;
+    unlogged_rows(&fleet, &admin).await?;
     fleet.shutdown().await
 }
 
@@ -166,5 +167,27 @@ async fn reinit_and_remove(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let members = group["members"].as_array().context("no members")?;
     ensure!(members.len() == 2 && members.iter().all(|member| member["name"] != standby), "{group}");
     ensure!(group["replication"]["durability"] == "available", "{group}");
+    Ok(())
+}
+
+async fn unlogged_rows(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
+    let tenant = admin.json("tenant get cho-ray", 0)?;
+    let database = tenant["id"].as_str().context("no id")?;
+    let sql = async |sql: &str| fleet.wait_replicated("vn-1").await?.postgres().ask(database, sql).await;
+    sql("CREATE UNLOGGED TABLE public.intake (id serial PRIMARY KEY)").await?;
+    let review = admin.json("group switchover vn-1 --dry-run", 0)?["review"].take();
+    ensure!(review.is_null(), "an empty table has a consequence: {review}");
+
+    sql("INSERT INTO public.intake SELECT generate_series(1, 100)").await?;
+    for command in ["group switchover vn-1", "group failover vn-1"] {
+        expect(admin, command, 4, &["unlogged tables of cho-ray", "--discard-unlogged-rows"])?;
+    }
+    let (count, started) = ("SELECT count(*) FROM public.intake", "SELECT pg_postmaster_start_time()");
+    let before = sql(started).await?;
+    expect(admin, "group restart vn-1", 0, &[])?;
+    ensure!(sql(started).await? != before && sql(count).await?.trim() == "100");
+
+    expect(admin, "group switchover vn-1 --discard-unlogged-rows", 0, &[])?;
+    ensure!(sql(count).await?.trim() == "0");
     Ok(())
 }

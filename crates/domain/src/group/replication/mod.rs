@@ -19,6 +19,7 @@ mod plan;
 mod report;
 pub mod suspect;
 mod transition;
+pub mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
 

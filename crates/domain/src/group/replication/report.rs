@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::unlogged::Scan;
 use crate::ids::{Epoch, Revision};
 use crate::values::Name;
 
@@ -76,6 +77,8 @@ pub struct Report {
     pub peers: BTreeSet<Name>,
     /// The revision of the last reinit request for which the member has begun a clone.
     pub reinit_revision: Revision,
+    /// `None` if the member has not looked for unlogged relations.
+    pub unlogged: Option<Scan>,
 }
 
 /// A standby as its primary sees it.

@@ -7,8 +7,8 @@ pub mod window;
 
 use super::config::{SettingState, is_restart_requested, next_due};
 use super::{Group, Member};
-use crate::group::replication::Observation;
 use crate::group::replication::commands::switchover_target;
+use crate::group::replication::{Observation, unlogged};
 use crate::ids::Stamp;
 use crate::machine::state::State;
 use crate::values::Name;
@@ -64,7 +64,9 @@ pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp)
     let can_take_over =
         |other: &&Name| *other != name && group.is_promotable(other) && replication.share_region(other, name);
     let successors: Vec<&Name> = present().map(|m| &m.name).filter(can_take_over).collect();
-    if *name != group.primary || successors.is_empty() || !group.primary_member().is_some_and(is_outdated) {
+    // A switchover would empty unlogged tables.
+    let may_switch = !successors.is_empty() && unlogged::is_absent(group, seen);
+    if *name != group.primary || !may_switch || !group.primary_member().is_some_and(is_outdated) {
         return Some(Step::Restart(name));
     }
     let is_caught_up = |target: &&Name| switchover_target(group, &replication, seen, Some(*target)).is_ok();

@@ -12,7 +12,7 @@ use reeve_domain::group::integrity::guard;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::group::replication::suspect::{MAY_BE_DAMAGED, Rebuilds, Wait};
-use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan, unlogged};
 use reeve_domain::group::reverted;
 use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
 use reeve_domain::relocation::unknown_databases;
@@ -35,6 +35,8 @@ use crate::policy::{self, Intent};
 /// Every live member reports to a new leader within this time after the election.
 const ALL_REPORTED_MS: u64 = 1_200;
 const REPORT_POLL: Duration = Duration::from_millis(50);
+/// How long a command waits for the primary's next scan for unlogged rows. After that, the last scan decides.
+const SCAN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Records a member's report, and returns its group's desired topology.
 pub(crate) async fn sync(
@@ -188,6 +190,13 @@ pub(crate) async fn manage(
         return ctx.at_leader(call, wire, |_| false).await;
     }
 
+    // Whoever accepts the loss of committed rows need not be asked about unlogged ones.
+    let may_lose_unlogged = (failover.is_some() || matches!(requested, RequestedAction::Switchover(_)))
+        && !call.accepts(Kind::DataLoss)
+        && ctx.state().requests.recall(call.caller.id(), &key).is_none();
+    if may_lose_unlogged {
+        await_unlogged_scan(ctx, call, &name).await;
+    }
     let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let view = complete_view(ctx, call, group).await?;
@@ -273,10 +282,29 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
     };
+    if may_lose_unlogged {
+        consequences.extend(unlogged::consequence(&state, group, &view.seen));
+    }
     let order = Manage { group: name.clone(), action, reason };
     let intent = Intent::new(Command::ManageReplication(order)).once(key).with_consequences(consequences);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::ManageReplicationResponse { status: Some(shown(ctx, &answered.state, &name, &view)?) })
+}
+
+/// Waits for a scan that began after this call, so that rows that were inserted just before it count.
+async fn await_unlogged_scan(ctx: &HandlerContext, call: &AdmittedCall, name: &Name) {
+    let began = Instant::now();
+    let limit = SCAN_WAIT_MAX.min(call.deadline.saturating_duration_since(began) / 2);
+    let is_awaited = || {
+        let state = ctx.state();
+        let group = state.groups.get(name)?;
+        let view = ctx.node.replication.view(group)?;
+        let scan = unlogged::working_primary(&state, group, &view.seen)?.unlogged.as_ref();
+        Some(scan.is_none_or(|scan| u128::from(scan.age_ms) > began.elapsed().as_millis()))
+    };
+    while is_awaited() == Some(true) && began.elapsed() < limit {
+        tokio::time::sleep(REPORT_POLL).await;
+    }
 }
 
 /// Returns the Raft leader's view of a group. A newly elected leader first waits briefly for the members' reports.

@@ -4,6 +4,7 @@
 use reeve_domain::group::config::{SettingState, SettingStatus, Status, next_to_restart};
 use reeve_domain::group::policy::{Edit, only_zone};
 use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::unlogged::{self, Scan};
 use reeve_domain::group::replication::{
     Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition,
 };
@@ -24,6 +25,7 @@ fn healthy() -> Observation {
         primary.standbys.insert(name(member), status);
         seen.reports.insert(name(member), report(Role::Standby));
     }
+    primary.unlogged = Some(Scan::default());
     seen.reports.insert(name("vn-1"), primary);
     seen
 }
@@ -125,6 +127,35 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
     }
     world.say(Command::RestartGroup { group: name("vn-1") });
     assert_eq!(next(&world), "", "the requested restart applies the update");
+}
+
+#[test]
+fn an_update_keeps_unlogged_tables_and_a_switchover_asks_about_their_rows() {
+    let mut world = TestCluster::hospital().with_standbys();
+    report(&mut world, "vn-1", |status| status.programs_replaced = true);
+    let (state, primary) = (&world.state, name("vn-1"));
+    let (group, tenant) = (&state.groups[&primary], state.tenants.values().next().unwrap());
+    let empty = Scan { exists: true, ..Scan::default() };
+    let filled = Scan { tenant_count: 3, tenants: vec![tenant.id.clone()], ..empty.clone() };
+    let named = format!("of {} and 2 more have rows", tenant.slug);
+    for (scan, restarts_in_place, expected) in [
+        (Some(Scan::default()), false, None),
+        (Some(empty), true, None),
+        (Some(filled), true, Some(named.as_str())),
+        (Some(Scan { age_ms: 600_000, ..Scan::default() }), true, Some("has not reported")),
+        (None, true, Some("has not reported")),
+    ] {
+        let mut seen = healthy();
+        seen.reports.get_mut(&primary).unwrap().unlogged = scan;
+        let step = updates::next(state, group, &seen, Stamp(0)).unwrap();
+        assert_eq!(step == updates::Step::Restart(&primary), restarts_in_place, "{seen:?}");
+        let found = unlogged::consequence(state, group, &seen);
+        assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
+        assert!(found.zip(expected).is_none_or(|(found, text)| found.description.contains(text)), "{seen:?}");
+
+        seen.reports.get_mut(&primary).unwrap().is_unhealthy = true;
+        assert_eq!(unlogged::consequence(state, group, &seen), None);
+    }
 }
 
 #[test]

@@ -68,6 +68,7 @@ fn primary(epoch: u64, standby: &str) -> Report {
         role: Role::Primary,
         timeline: epoch as u32,
         standbys: [(Name::parse(standby).unwrap(), streaming)].into(),
+        unlogged: Some(Default::default()),
         ..Default::default()
     }
 }

@@ -1,0 +1,66 @@
+//! Decides about unlogged tables, whose rows exist only on the primary and are lost when another member replaces it.
+
+use super::{Observation, Report, Role};
+use crate::cluster::version::RELEASE_0_5;
+use crate::consequence::{Consequence, Kind};
+use crate::group::Group;
+use crate::ids::TenantId;
+use crate::machine::state::State;
+
+/// A report names at most this many tenants.
+pub const NAMED_MAX: usize = 5;
+/// An older scan counts as none.
+const AGE_MAX_MS: u64 = 60_000;
+
+/// What a member found when it last scanned its data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scan {
+    /// How long ago the scan began.
+    pub age_ms: u64,
+    /// Whether any database has an unlogged table or sequence, even an empty one.
+    pub exists: bool,
+    /// How many tenants have rows in unlogged tables.
+    pub tenant_count: u32,
+    /// The first few of those tenants.
+    pub tenants: Vec<TenantId>,
+}
+
+fn recent(report: &Report) -> Option<&Scan> {
+    report.unlogged.as_ref().filter(|scan| scan.age_ms <= AGE_MAX_MS)
+}
+
+/// Whether the primary is known to have no unlogged relation. An empty table counts, because it could get rows before
+/// an automatic switchover ends.
+pub fn is_absent(group: &Group, seen: &Observation) -> bool {
+    seen.reports.get(&group.primary).and_then(recent).is_some_and(|scan| !scan.exists)
+}
+
+/// The primary's report, if an operator who replaces that primary must decide about its unlogged rows. A primary that is
+/// down or unhealthy cannot keep them anyway. Before release 0.5, a node cannot forward the operator's acceptance.
+pub fn working_primary<'a>(state: &State, group: &Group, seen: &'a Observation) -> Option<&'a Report> {
+    let has_successor =
+        state.is_steady(&group.name) && group.members.len() > 1 && !state.is_external(&group.name);
+    let report = seen.reports.get(&group.primary)?;
+    let is_working = report.role == Role::Primary && !report.is_unhealthy;
+    (state.cluster.version >= RELEASE_0_5 && has_successor && is_working).then_some(report)
+}
+
+/// The consequence of a switchover, or of a failover that an operator requests.
+pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<Consequence> {
+    let primary = &group.primary;
+    let Some(scan) = recent(working_primary(state, group, seen)?) else {
+        return Some(Kind::UnloggedRows.because(format!(
+            "a new primary starts with empty unlogged tables, and the agent {primary} has not reported whether they \
+             have rows"
+        )));
+    };
+    let slug = |id: &TenantId| state.tenants.get(id).map_or(id.to_string(), |tenant| tenant.slug.to_string());
+    let named = scan.tenants.iter().map(slug).collect::<Vec<_>>().join(", ");
+    let tenants = match (scan.tenant_count as usize).saturating_sub(scan.tenants.len()) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    };
+    let why =
+        format!("the unlogged tables of {tenants} have rows on {primary}, and are empty on a new primary");
+    (scan.tenant_count > 0).then(|| Kind::UnloggedRows.because(why))
+}

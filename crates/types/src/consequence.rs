@@ -42,6 +42,7 @@ kinds! {
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
     UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
+    SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
 }
 
 impl Kind {

@@ -74,7 +74,9 @@ fn hosts_join_with_invitations_and_refused_commands_change_nothing() -> Result<(
     fs::create_dir(dir.path().join("bin"))?;
     fs::write(&old_pgbackrest, "#!/bin/sh\necho pgBackRest 2.33\n")?;
     fs::set_permissions(&old_pgbackrest, Permissions::from_mode(0o755))?;
-    let joined = admin.ok("host join agent --dir db1")?;
+    admin.fails("host join agent --dir db1", 4, "pgBackRest 2.33 is too old")?;
+    ensure!(!dir.path().join("db1").exists());
+    let joined = admin.ok("host join agent --dir db1 --allow-no-pitr")?;
     ensure!(
         joined.contains("db1 in group vn-1") && joined.contains("pgBackRest 2.33 is too old"),
         "{joined}"

@@ -493,7 +493,7 @@ pub fn set_up(user: &User) -> Result<Vec<Value>> {
 /// the store's URL. For a bucket, the S3 options follow the URL.
 pub fn set_up_machine(user: &User, store: &str) -> Result<()> {
     let (_, options) = machine()?;
-    let key = user.json(&format!("setup --store {store} {options}"))?["root_key"].take();
+    let key = user.json(&format!("setup --store {store} {options} --allow-same-disk"))?["root_key"].take();
     let (start, end) = text(&key).split_at(32);
     fs::write(user.0.join("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
 

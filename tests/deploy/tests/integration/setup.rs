@@ -23,14 +23,20 @@ fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Resul
     let first = ports.windows(14).position(|some| some[13] == some[0] + 13).context("no adjacent ports")?;
     let (base, postgres) = (ports[first], ports[first + 4]);
     let spare: Vec<u16> = ports.iter().copied().filter(|port| !(base..base + 14).contains(port)).collect();
-    let setup =
+    let plain =
         format!("setup --store Store --dir home --host 127.0.0.1 --port {base} --postgres-port {postgres}");
+    let setup = format!("{plain} --allow-same-disk");
     let [home, store] = ["home", "Store"].map(|name| dir.path().join(name));
 
     let taken = TcpListener::bind(("127.0.0.1", postgres))?;
     user.fails(&setup, 4, "--postgres-port")?;
     drop(taken);
-    ensure!(user.ok(&format!("{setup} --dry-run"))?.contains("nothing was changed"));
+    user.fails(&plain, 4, "on the same disk as the data")?;
+    let dry_run = user.ok(&format!("{plain} --dry-run"))?;
+    ensure!(
+        dry_run.contains("nothing was changed") && dry_run.contains("needs --allow-same-disk"),
+        "{dry_run}"
+    );
     ensure!(fs::read_dir(dir.path())?.next().is_none(), "a check changed something");
 
     // The first run fails after the node has started and the agent has joined.
@@ -53,7 +59,7 @@ fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Resul
     back_up_and_restore(|words| user.json(words))?;
 
     let before = postmaster(&home.join("agent/postgres"))?;
-    ensure!(text(&user.json(&setup)?["root_key"]) == key);
+    ensure!(text(&user.json(&plain)?["root_key"]) == key);
     ensure!(postmaster(&home.join("agent/postgres"))? == before, "PostgreSQL was restarted");
     ensure!(user.ok("psql cho-ray -- -XAtc select(6*7)")? == "42");
     user.fails(&format!("{setup} --name other"), 4, "same --name")?;

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 use reeve_bootstrap::tables::{merge, text};
 use rustix::fs::Access;
-use toml::toml;
+use toml::{Table, toml};
 
 use super::invite::NewAgent;
 use super::join::write_readable;
@@ -86,24 +86,38 @@ pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Runs `reeve-agent check` as the agent's user, with a temporary configuration. That command checks PostgreSQL and
-/// pgBackRest, or the external server and its account. A dry run tries no scratch tenant on an external server.
+/// Checks PostgreSQL and pgBackRest, or the external server and its account. A dry run tries no scratch tenant on an
+/// external server.
 pub(super) fn agent(
     layout: &Layout,
     agent: &NewAgent,
     node: String,
     is_dry_run: bool,
 ) -> Result<(), Failure> {
-    let program = layout.program()?;
     let mut settings = agent.settings(vec![node]);
     merge(&mut settings, &layout.paths());
+    let server_ca = agent.external.as_ref().map(|server| server.ca_pem.as_str());
+    match agent_objection(layout, settings, server_ca, is_dry_run)? {
+        Some(why) => Err(Failure::error("the agent cannot run on this machine", why)),
+        None => Ok(()),
+    }
+}
+
+/// Runs `reeve-agent check` as the agent's user, with a temporary configuration. Returns its error, if it fails.
+pub(super) fn agent_objection(
+    layout: &Layout,
+    mut settings: Table,
+    server_ca: Option<&str>,
+    is_dry_run: bool,
+) -> Result<Option<String>, Failure> {
+    let program = layout.program()?;
     let output = layout.as_owner(|| {
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let (config, ca_file) = (folder.path().join("agent.toml"), folder.path().join("server-ca.crt"));
         // The check of an external server writes a file to the data folder.
         settings.insert("data_dir".to_owned(), text(folder.path()));
-        if let Some(server) = &agent.external {
-            write_readable(&ca_file, &server.ca_pem)?;
+        if let Some(pem) = server_ca {
+            write_readable(&ca_file, pem)?;
             let paths = toml! {
                 [external]
                 ca_file = (text(&ca_file))
@@ -116,11 +130,8 @@ pub(super) fn agent(
         let output = command.current_dir("/").env_remove("RUST_BACKTRACE").stdin(Stdio::null()).output();
         Ok(output.with_context(|| format!("cannot run {}", program.display()))?)
     })?;
-    if output.status.success() {
-        return Ok(());
-    }
     let why = String::from_utf8_lossy(&output.stderr);
-    Err(Failure::error("the agent cannot run on this machine", why.trim().trim_start_matches("Error: ")))
+    Ok((!output.status.success()).then(|| why.trim().trim_start_matches("Error: ").to_owned()))
 }
 
 #[cfg(test)]

@@ -14,12 +14,13 @@ use clap::Args;
 use reeve_bootstrap::IdentityFiles;
 use reeve_bootstrap::tables::merge;
 use reeve_client::JoinToken;
+use reeve_domain::consequence::Kind;
 use reeve_storage::files::AtomicWrite;
 use toml::{Table, Value};
 
 use super::invitation::{Invitation, Role};
 use super::layout::{Layout, Service};
-use super::process;
+use super::{checks, process};
 use crate::failure::{Exit, Failure};
 use crate::output::shell_word;
 use crate::session::Session;
@@ -103,6 +104,7 @@ pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Sessio
     let is_member = host.is_member(&invitation.role)?;
     if !is_member {
         host.check_postgres(&invitation.role)?;
+        host.check_archiving(&invitation.role, session)?;
     }
     host.layout.make_state_dir()?;
     host.layout.make_config_dir()?;
@@ -299,6 +301,24 @@ impl Host {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Checks that a new server could archive its WAL. A server that already exists must be able to rejoin either way.
+    fn check_archiving(&self, role: &Role, session: &Session) -> Result<(), Failure> {
+        if !matches!(role, Role::Agent { .. }) || self.path("postgres.data_dir")?.join("PG_VERSION").exists()
+        {
+            return Ok(());
+        }
+        let Some(why) = checks::agent_objection(&self.layout, self.config.clone(), None, false)? else {
+            return Ok(());
+        };
+        let found =
+            Kind::NoPitr.because(format!("this host could not archive WAL for restores by time: {why}"));
+        session.check_consequences(&[found], false).map_err(|failure| {
+            failure
+                .doing("this host was not set up")
+                .fix("install what is missing and repeat the command, or add --allow-no-pitr")
+        })
     }
 
     fn keep_root_key(&self, key: &str) -> Result<(), Failure> {

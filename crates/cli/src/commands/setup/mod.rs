@@ -10,6 +10,7 @@ mod store;
 mod summary;
 
 use clap::Args;
+use reeve_domain::consequence::Kind;
 use serde_json::json;
 
 use self::new_cluster::NewCluster;
@@ -81,11 +82,8 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
         problems.extend(store.check(args.trial.dry_run).await.err());
     }
     machine::refuse(&problems, session)?;
-    if let Some(folder) = store.folder().filter(|folder| machine.shares_disk_with(folder)) {
-        session.complain(&format!(
-            "warning: {} is on the same disk as the data; if that disk fails, the backups are lost too",
-            folder.display()
-        ));
+    if is_new {
+        check_disk(&store, &machine, args.trial.dry_run, session)?;
     }
     if args.trial.dry_run {
         if machine.has_external_server() {
@@ -106,6 +104,9 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     machine.start_node(&admin).await?;
     let is_added = store.is_added(&admin).await?;
     if !is_added {
+        if !is_new {
+            check_disk(&store, &machine, false, session)?;
+        }
         store.check(true).await?;
         if let Some(folder) = store.folder() {
             machine.share_store(folder)?;
@@ -125,6 +126,24 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
         session.say(&instructions);
     }
     session.print(&Summary::new(&machine, args.name, group, url)?)
+}
+
+fn check_disk(
+    store: &FirstStore,
+    machine: &Machine,
+    dry_run: bool,
+    session: &Session,
+) -> Result<(), Failure> {
+    let Some(folder) = store.folder().filter(|folder| machine.shares_disk_with(folder)) else {
+        return Ok(());
+    };
+    let found = Kind::SameDisk.because(format!(
+        "{} is on the same disk as the data, so the backups would be lost with that disk",
+        folder.display()
+    ));
+    session.check_consequences(&[found], dry_run).map_err(|failure| {
+        failure.fix("give --store a folder on another disk, or a bucket; for a trial, add --allow-same-disk")
+    })
 }
 
 /// Derives the admin's name from the login name. Returns `admin` if the login is `root` or is not a valid name.

@@ -30,7 +30,8 @@ fn set_up_and_recover(system: System) -> Result<()> {
     with_packages(system, |network, boot| {
         let old = boot(1)?;
         old.sh(INSTALL)?;
-        let setup = format!("{SUDO} reeve setup --store {STORE}");
+        // The sandbox may have only one disk.
+        let setup = format!("{SUDO} reeve setup --store {STORE} --allow-same-disk");
         old.sh(&setup)?;
         as_user(&old, "mkdir migrations; echo 'CREATE TABLE patient (n int);' >migrations/V1__patients.sql")?;
         as_user(&old, "reeve schema push app migrations")?;

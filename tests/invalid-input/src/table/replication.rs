@@ -49,6 +49,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 // The registry accepts any text here. It truncates the text and makes it printable.
                 ("report.error", FieldKind::Text(|_| true)),
                 ("report.diverged.*", ANY),
+                ("report.unlogged.*", ANY),
             ],
         },
         RpcSpec {
@@ -99,7 +100,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("failover", ANY),
                 ("failover.to", EMPTY_OR_NOT),
                 ("failover.accept_data_loss", ANY),
-                // The registry reads this field only if `accept_data_loss` is set.
+                // The registry reads this field only if the call accepts a loss of data.
                 ("failover.confirm", ANY),
                 ("pause", FieldKind::Length(|_, _| false)),
                 ("set_lease", FieldKind::Length(|_, _| false)),

@@ -1,6 +1,7 @@
 //! State and helpers that all gRPC handlers share, for admitting calls, reading and proposing.
 
 mod consequences;
+mod harmful;
 pub(super) mod operation_index;
 mod policies;
 pub(super) mod read_batch;

@@ -113,12 +113,14 @@ export class Management {
     return infoOf(await this.call("TenantService/ResumeTenant", { requestId, tenant }));
   }
 
-  /** Drops the tenant's database, after a final backup if its region has a store. `confirm` is its slug. */
-  async deleteTenant(
-    tenant: string,
-    { confirm, requestId = randomUUID() }: ChangeOptions & { confirm: string },
-  ): Promise<void> {
-    await this.finished((await this.call("TenantService/DeleteTenant", { requestId, tenant, confirm })).operation);
+  /**
+   * Drops the tenant's database after a final backup. `confirm` is its slug. `noBackup` takes no final backup, and is
+   * needed if none of the tenant's regions has a backup store.
+   */
+  async deleteTenant(tenant: string, options: ChangeOptions & { confirm: string; noBackup?: boolean }): Promise<void> {
+    const { confirm, noBackup = false, requestId = randomUUID() } = options;
+    const request = { requestId, tenant, confirm, skipBackup: noBackup };
+    await this.finished((await this.call("TenantService/DeleteTenant", request)).operation);
   }
 
   close(): Promise<void> {

@@ -69,7 +69,7 @@ pub const VERBS: &[Verb] = &[
     verb("tenant set-channel", Changes, ITEM).reason(),
     verb("tenant suspend", Destroys, ITEM),
     verb("tenant resume", Changes, ITEM),
-    verb("tenant delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason(),
+    verb("tenant delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason().accepts(&[Kind::NoBackup]),
     verb("tenant undelete", Changes, ITEM).reason(),
     verb("tenant reclaim", Changes, ITEM).reason(),
     verb("tenant erase", Destroys, ITEM).reason(),

@@ -139,6 +139,7 @@ impl TestFleet {
             request_id: request_id(),
             tenant: "gone".to_owned(),
             confirm: "gone".to_owned(),
+            skip_backup: true,
             ..Default::default()
         };
         let deleting = tenants.delete_tenant(patiently(delete)).await?.into_inner();

@@ -127,7 +127,7 @@ export interface Calls {
   "TenantService/GetTenant": [Read & { tenant: string }, { tenant: WireTenant }];
   "TenantService/SuspendTenant": [Change & { reason: string }, { tenant: WireTenant }];
   "TenantService/ResumeTenant": [Change, { tenant: WireTenant }];
-  "TenantService/DeleteTenant": [Change & { confirm: string }, { operation: Operation }];
+  "TenantService/DeleteTenant": [Change & { confirm: string; skipBackup: boolean }, { operation: Operation }];
   "OperationService/WaitOperation": [{ operation: string; timeout: Duration }, { operation: Operation }];
 }
 

@@ -70,7 +70,8 @@ test("the example serves hospitals by host name, from sign-up to deletion", asyn
   await management.resumeTenant("c");
   await until(async () => assert.equal((await call("patients", "c")).status, 200));
   await assert.rejects(management.deleteTenant("c", { confirm: "a" }), { reason: "CONFIRMATION_MISSING" });
-  await management.deleteTenant("c", { confirm: "c" });
+  await management.deleteTenant("c", { confirm: "c", noBackup: true });
+  assert.match(await fleet.cli("audit", "tail", "--shard", "c", "-o", "json"), /accepted no_backup/);
   await until(async () => assert.equal((await call("patients", "c")).status, 404));
   await fleet.cli("group", "fence", "vn-1", "--confirm", "vn-1");
   await until(async () => assert.equal((await call("patients", "a")).status, 503));

@@ -142,8 +142,13 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
         deleting.wait_for("Type hue to continue: ")?;
-        ensure!(deleting.text().contains("this destroys all data of hue"), "{}", deleting.text());
+        ensure!(deleting.text().contains("this deletes hue"), "{}", deleting.text());
         deleting.types(typed)?;
+        if typed == "hue" {
+            deleting.wait_for("Continue? [y/N]")?;
+            ensure!(deleting.text().contains("has a backup store"), "{}", deleting.text());
+            deleting.types("y")?;
+        }
         let (code, text) = deleting.ended()?;
         ensure!(code == expected, "{typed}: {code:?} {text}");
         let is_reported = text.contains("what you typed is not hue");

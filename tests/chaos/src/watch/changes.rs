@@ -137,6 +137,7 @@ impl ChangeWorkload {
             request_id: request_id(),
             confirm: tenant.clone(),
             tenant,
+            skip_backup: true,
             ..Default::default()
         };
         let answer = self.api.tenants().delete_tenant(patiently(order)).await;

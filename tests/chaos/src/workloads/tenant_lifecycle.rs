@@ -90,6 +90,7 @@ impl<'a> TenantLifecycle<'a> {
             request_id: new_id(),
             tenant: self.slug.clone(),
             confirm: self.slug.clone(),
+            skip_backup: true,
             ..Default::default()
         };
         let send = || async {

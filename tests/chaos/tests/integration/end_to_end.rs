@@ -250,6 +250,7 @@ async fn a_tenant_leaves_without_a_trace(fleet: &Fleet) -> Result<()> {
         request_id: uuid::Uuid::new_v4().to_string(),
         tenant: "only-one".into(),
         confirm: "only-one".into(),
+        skip_backup: true,
         ..Default::default()
     };
     let answer = fleet.api().tenants().delete_tenant(order).await?.into_inner();

@@ -186,7 +186,8 @@ fn lifecycle() -> Vec<RpcSpec> {
             call: "TenantService/DeleteTenant",
             who: Caller::Admin,
             base: json!({
-                "requestId": "bad-1", "tenant": "cho-ray", "confirm": "cho-ray", "validateOnly": true,
+                "requestId": "bad-1", "tenant": "cho-ray", "confirm": "cho-ray", "skipBackup": true,
+                "validateOnly": true,
             }),
             ends: BaselineOutcome::Done,
             fields: all([

@@ -390,7 +390,7 @@ async fn programs_without_a_client_library_follow_a_rotation_without_a_failed_co
         "{held:?}"
     );
 
-    let (code, output) = admin.code_and_output("tenant delete bach-mai --confirm bach-mai")?;
+    let (code, output) = admin.code_and_output("tenant delete bach-mai --confirm bach-mai --no-backup")?;
     ensure!(code == Some(0), "{output}");
     until("the service entry to be removed", TIMEOUT, async || {
         Ok(house.psql("service=bach-mai").err().filter(|error| error.to_string().contains("not found")))

@@ -218,7 +218,7 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
 /// and roles for a tenant that the registry does not know.
 async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &str) -> Result<()> {
     let admin = Admin::of(fleet)?;
-    let ended = admin.json("tenant delete cho-ray --confirm cho-ray", 0)?;
+    let ended = admin.json("tenant delete cho-ray --confirm cho-ray --no-backup", 0)?;
     ensure!(ended["state"] == "done", "{ended}");
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let stranger = "t_00000000abcd";

@@ -153,7 +153,9 @@ fn audit_tail_covers_all_shards_and_deleted_tenants(admin: &Admin) -> Result<()>
         Ok(records["records"].as_array().context("no records")?.clone())
     };
     let id = admin.json("tenant get cho-ray", 0)?["id"].clone();
-    expect(admin, "tenant delete Cho-Ray --confirm Cho-Ray", 0, &[])?;
+    let delete = "tenant delete Cho-Ray --confirm Cho-Ray";
+    expect(admin, delete, 4, &["none of its regions has a backup store", "--no-backup"])?;
+    expect(admin, &format!("{delete} --no-backup"), 0, &[])?;
     expect(admin, "region create eu", 0, &[])?;
 
     let newest = tail("--limit 5")?;

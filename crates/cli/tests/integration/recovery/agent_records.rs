@@ -84,7 +84,7 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     let exported = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
     let why = exported["tenant"]["fenced_because"][0].as_str();
     ensure!(why.is_some_and(|why| why.contains("recorded its deletion")), "{exported}");
-    let gone = [Path::new("leaving"), Path::new("--confirm"), Path::new("leaving")];
+    let gone = [Path::new("leaving"), Path::new("--confirm"), Path::new("leaving"), Path::new("--no-backup")];
     recovery::text(&ashes, "tenant delete", &gone)?;
     let export = ashes.dir().join("audit.jsonl");
     reeve(&ashes, "audit export", &[&export])?;
@@ -164,6 +164,7 @@ async fn offboard(fleet: &Fleet, tenant: &str) -> Result<()> {
         tenant: tenant.to_owned(),
         confirm: "leaving".to_owned(),
         request_id: reeve_client::request_id(),
+        skip_backup: true,
         ..Default::default()
     };
     let answer = fleet.api().tenants().delete_tenant(request).await?.into_inner();

@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::restore::{self, Purpose, Source};
 use super::take::Take;
-use super::{BackupRef, Catalog, Kind, policy, verify};
+use super::{BackupRef, Catalog, Kind, policy, store, verify};
 use crate::access::role::Scope;
 use crate::backup::restore::differences::Accept;
 use crate::backup::wal_archive::deleted_tenants;
 use crate::cluster::version;
+use crate::consequence::{self, Consequence};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{self, Executor, Goal, Operation, StepResult, StepState, Task};
@@ -190,6 +191,22 @@ pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
         true => state.backups.insert(tenant.id.clone(), catalog.into()),
         false => state.backups.remove(&tenant.id),
     };
+}
+
+/// The consequence of deleting a tenant, if the deletion would take no final backup.
+pub fn without_backup(state: &State, id: &TenantId, skip_backup: bool) -> Option<Consequence> {
+    let tenant = state.tenants.get(id)?;
+    let why = match store::for_tenant(state, tenant) {
+        None => ", because none of its regions has a backup store",
+        Some(_) if skip_backup => "",
+        Some(_) => return None,
+    };
+    let left = match state.backups.get(id).and_then(|catalog| catalog.latest()) {
+        Some(last) => format!("its last backup has the data as of {}", last.data_time.rfc3339()),
+        None => "it has no earlier backup".to_owned(),
+    };
+    let description = format!("{} is deleted without a final backup{why}, and {left}", tenant.slug);
+    Some(consequence::Kind::NoBackup.because(description))
 }
 
 /// A deletion that first takes a backup and test-restores it. It can be cancelled until both steps have succeeded.

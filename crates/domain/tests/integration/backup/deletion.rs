@@ -1,6 +1,7 @@
 //! The final backup of a deleted tenant, and undeleting it.
 
 use reeve_domain::backup::{self, deleted};
+use reeve_domain::consequence::Kind;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::tenant::Status::{Active, Deleting, Suspended};
 use reeve_domain::{Command, Stamp};
@@ -97,4 +98,20 @@ fn a_deleted_tenant_is_forgotten_when_its_retention_ends() {
     world.run_schedule();
     assert!(world.state.backups.is_empty());
     assert!(world.start_undelete(1, 7).is_err());
+}
+
+#[test]
+fn a_deletion_without_a_final_backup_is_a_consequence() {
+    let mut world = cluster();
+    world.back_up(1);
+    let found = |number, skip_backup| deleted::without_backup(&world.state, &tenant(number), skip_backup);
+    assert_eq!(found(1, false), None);
+    for (number, skip_backup, expected) in [
+        (1, true, "cho-ray is deleted without a final backup, and its last backup has the data as of"),
+        (2, true, "it has no earlier backup"),
+        (3, false, "none of its regions has a backup store"),
+    ] {
+        let one = found(number, skip_backup).unwrap();
+        assert!(one.kind == Kind::NoBackup && one.description.contains(expected), "{one:?}");
+    }
 }

@@ -6,6 +6,7 @@ use reeve_domain::backup::deleted::give_up::GiveUp;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::cluster::version;
+use reeve_domain::consequence::Kind;
 use reeve_domain::group::usage;
 use reeve_domain::schema::migration::{self, trial};
 use reeve_domain::tenant::allowlist::SetAllowlist;
@@ -226,11 +227,15 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::DeleteTenantRequest>,
     ) -> Result<Response<v1::DeleteTenantResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        let skip_backup = wire.skip_backup || wire.give_up;
+        call.accept_if(Kind::NoBackup, skip_backup);
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let confirm = lookup::confirmation(&state, &tenant, wire.confirm, wire.validate_only);
+        let no_backup = backup::deleted::without_backup(&state, &tenant, skip_backup);
         let order = Delete {
             tenant,
             operation: OperationId::from_random(rand::random()),
@@ -238,8 +243,8 @@ impl TenantService for TenantHandler {
             confirm,
             // A deletion takes a final backup only from release 0.1 on, and test-restores that backup (the drill)
             // only from release 0.2 on. At older cluster versions, ignore the flags that skip these steps.
-            skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,
-            skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::RELEASE_0_2,
+            skip_backup: no_backup.is_some() && state.cluster.version >= version::RELEASE_0_1,
+            skip_drill: wire.skip_drill && state.cluster.version >= version::RELEASE_0_2,
             turn: scheduling,
         };
         let command = match wire.give_up {
@@ -251,8 +256,8 @@ impl TenantService for TenantHandler {
             })),
             false => Command::DeleteTenant(order),
         };
-        let intent = Intent::new(command).once(key);
-        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        let intent = Intent::new(command).once(key).with_consequences(no_backup);
+        let answered = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,

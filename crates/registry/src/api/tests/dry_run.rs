@@ -242,8 +242,12 @@ async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
     let (would, did) = dry_run_then_apply!(world, tenants.set_allowlist(allow));
     let kind = |operation: Option<v1::Operation>| operation.unwrap().kind();
     assert_eq!(kind(would.operation), kind(did.operation));
-    let delete =
-        v1::DeleteTenantRequest { tenant: "deleted".into(), confirm: "deleted".into(), ..Default::default() };
+    let delete = v1::DeleteTenantRequest {
+        tenant: "deleted".into(),
+        confirm: "deleted".into(),
+        skip_backup: true,
+        ..Default::default()
+    };
     dry_run_then_apply!(world, tenants.delete_tenant(delete));
 
     let mut databases = DatabaseServiceClient::new(world.channel_as(ADMIN));

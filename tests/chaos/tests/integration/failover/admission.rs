@@ -84,6 +84,7 @@ async fn a_standby_applies_changes_to_tenants_and_has_no_findings_once_promoted(
         request_id: request_id(),
         tenant: "deleted".to_owned(),
         confirm: "deleted".to_owned(),
+        skip_backup: true,
         ..Default::default()
     };
     let response = fleet.api().tenants().delete_tenant(delete).await?;

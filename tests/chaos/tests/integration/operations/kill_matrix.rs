@@ -309,6 +309,7 @@ impl PausableFleet {
             request_id: reeve_client::request_id(),
             tenant: slug.clone(),
             confirm: slug,
+            skip_backup: true,
             ..Default::default()
         };
         let answer = self.fleet.api().tenants().delete_tenant(order).await?.into_inner();

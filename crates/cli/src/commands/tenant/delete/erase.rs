@@ -2,6 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1::{self, ErrorReason, erasure_entry};
+use reeve_proto::review::{Accepted, Kind, accepting};
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
@@ -257,7 +258,9 @@ async fn delete_copy(
         validate_only,
         ..Default::default()
     };
-    let response = session.api()?.tenants().delete_tenant(session.ask(request)).await?;
+    // A copy whose regions have no store gets no final backup, which the erasure would destroy anyway.
+    let request = accepting(session.ask(request), &Accepted::from_iter([Kind::NoBackup]));
+    let response = session.api()?.tenants().delete_tenant(request).await?;
     Ok(response.into_inner().operation)
 }
 

@@ -19,7 +19,7 @@ use crate::wait::{ExpectedOutcome, WaitArgs};
 /// Delete a tenant and its database, after a final backup
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` can bring the tenant back for as long as its backups are kept. If none of the tenant's regions has a backup store, its data is permanently lost.\n\nA group is lost if it is fenced and none of its agents reports. If the tenant's group is lost, --no-backup abandons the tenant: its names can be reused at once, and its database stays on the lost hosts."
+    after_help = "Examples:\n  reeve tenant delete cho-ray\n  reeve tenant delete cho-ray --confirm cho-ray --no-wait\n  reeve tenant delete cho-ray --dry-run\n\nThe database is dropped only after the final backup has been restored once, to a scratch database. `reeve tenant undelete` can bring the tenant back for as long as its backups are kept. If none of the tenant's regions has a backup store, the deletion needs --no-backup.\n\nA group is lost if it is fenced and none of its agents reports. If the tenant's group is lost, --no-backup abandons the tenant: its names can be reused at once, and its database stays on the lost hosts."
 )]
 pub struct Delete {
     /// The tenant's id or slug
@@ -78,11 +78,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
             ),
             "after a final backup",
         ),
-        Some(_) => (format!("this deletes {slug} ({id}) without a final backup"), "without a final backup"),
-        None => (
-            format!("this destroys all data of {slug} ({id}) permanently: it has no backup store"),
-            "with all its data",
-        ),
+        _ => (format!("this deletes {slug} ({id}) without a final backup"), "without a final backup"),
     };
     let mut also = replaced_warning(&tenant, &summary);
     if let Some(placement) = tenant.placement.as_ref().filter(|_| tenant.adoption.is_some() && !give_up) {

@@ -281,3 +281,16 @@ async fn summaries_come_in_pages() {
     }
     assert_eq!(slugs.len(), 2);
 }
+
+#[tokio::test]
+async fn a_deletion_without_a_store_is_refused_until_it_is_accepted() {
+    let (world, _agent, _) = start().await;
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    let delete = |confirm: &str| request!(DeleteTenantRequest, "hue", confirm: confirm, request_id: id());
+    assert_eq!(reason(&tenants.delete_tenant(delete("nope")).await.unwrap_err()), "CONFIRMATION_MISSING");
+    let refused = tenants.delete_tenant(delete("hue")).await.unwrap_err();
+    assert_eq!(reason(&refused), "CONSEQUENCES_NOT_ACCEPTED");
+    let accepted = reeve_proto::review::Accepted::parse("no_backup");
+    let request = reeve_proto::review::accepting(tonic::Request::new(delete("hue")), &accepted);
+    tenants.delete_tenant(request).await.unwrap();
+}

@@ -65,6 +65,7 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_deleted() {
         request_id: id(),
         tenant: tenant.id.clone(),
         confirm: confirm.into(),
+        skip_backup: true,
         ..Default::default()
     };
     assert_eq!(reason(&tenants.delete_tenant(delete("nope")).await.unwrap_err()), "CONFIRMATION_MISSING");

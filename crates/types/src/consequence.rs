@@ -38,6 +38,8 @@ macro_rules! kinds {
 kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
+    BackupLoss: "backup_loss", "accept-backup-loss", "Backups, replaced databases or restorable times are deleted";
+    AuditLoss: "audit_loss", "accept-audit-loss", "Stored audit records are deleted";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
 }

@@ -18,6 +18,7 @@ mod chain;
 pub mod checkpoint;
 pub mod detail;
 mod record;
+pub mod retention;
 pub mod store;
 
 pub use canonical::decode;

@@ -249,6 +249,11 @@ impl Failure {
     }
 }
 
+/// A count with its noun, such as "1 backup" or "3 backups".
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// The associated data (AAD) for encrypting a tenant's backup key with the root key.
 pub fn key_aad(tenant: &TenantId) -> String {
     format!("backup_key/{tenant}")

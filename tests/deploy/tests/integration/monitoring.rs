@@ -33,7 +33,7 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
 
         stack.kill("registry-3");
         stack.kill("s3");
-        stack.reeve("backup policy cho-ray --every 10s --daily 0")?;
+        stack.reeve("backup policy cho-ray --every 10s --daily 0 --accept-backup-loss")?;
         wait_firing(stack, &["RegistryNodeDown", "BackupOverdue"], true)?;
         stack.reeve("backup policy cho-ray --reset")?;
         // Kill the primary and one standby. The remaining standby cannot prove that it has every commit, so it is not

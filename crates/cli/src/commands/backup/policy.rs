@@ -14,7 +14,7 @@ use crate::session::{self, Session};
 /// Show or change the backup schedule and retention of a tenant or of the fleet
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup policy\n  reeve backup policy cho-ray --every 6h --yearly 10\n  reeve backup policy cho-ray --reset\n\nOptions that you omit keep their value. A shorter retention deletes backups within minutes. The last verified backup is always kept, as are all backups of a tenant that is under `reeve tenant hold`."
+    after_help = "Examples:\n  reeve backup policy\n  reeve backup policy cho-ray --every 6h --yearly 10\n  reeve backup policy cho-ray --reset\n\nOptions that you omit keep their value. A shorter retention also applies to existing backups. The last verified backup of an existing tenant is always kept, as are all backups of a tenant that is under `reeve tenant hold`."
 )]
 pub struct Policy {
     /// The tenant's id or slug; omit it for the fleet's default policy.

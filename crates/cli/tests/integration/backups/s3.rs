@@ -73,7 +73,7 @@ async fn seaweedfs_keeps_backups_that_outlive_the_registry() -> Result<()> {
     app.admit("hue", 1).await?;
     app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
     app.expect_digest("hue", &before).await?;
-    app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
+    app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0 --accept-backup-loss", 0, &[])?;
     until("expiry", TIMEOUT, async || Ok((app.list("hue").await?.backups.len() == 1).then_some(()))).await?;
     let logs = [fleet.node(1)?.log(), fleet.agent(GROUP)?.log()].map(Path::to_owned);
     for file in files_below(&fleet.dir().join("n1"))?.into_iter().chain(logs) {

@@ -30,7 +30,8 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     ensure!(app.objects(&first)?.len() == 2, "a backup expired although the tenant is on legal hold");
 
     app.expect("backup policy hue --every off --drill-every off", 0, &[])?;
-    app.expect("tenant unhold hue", 0, &[])?;
+    app.expect("tenant unhold hue", 4, &["backups of 1 tenant would be deleted: hue"])?;
+    app.expect("tenant unhold hue --accept-backup-loss", 0, &[])?;
     let last = until("expiry of all but the latest backup", TIMEOUT, async || {
         let backups = app.list("hue").await?.backups;
         Ok(<[_; 1]>::try_from(backups).ok())

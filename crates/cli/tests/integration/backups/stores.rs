@@ -108,7 +108,10 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
     .await?;
 
     ensure!(holds(&expired.id)?);
-    app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
+    let shorten = "backup policy hue --daily 0 --weekly 0 --monthly 0";
+    app.expect(&format!("{shorten} --dry-run"), 0, &["of 1 tenant would be deleted: hue"])?;
+    app.expect(shorten, 4, &["--accept-backup-loss"])?;
+    app.expect(&format!("{shorten} --accept-backup-loss"), 0, &[])?;
     until("expiry", TIMEOUT, async || Ok((app.list("hue").await?.backups.len() == 1).then_some(()))).await?;
     ensure!(!holds(&expired.id)?, "the expired backup is still in the copy");
     app.expect("backup policy hue --daily 7", 0, &[])?;

@@ -2,6 +2,7 @@
 
 pub mod expire;
 pub mod remove;
+pub mod shortened;
 
 use super::{Backup, Catalog, DAY_MS, Kind, Policy, Status, deleted, policy};
 use crate::cluster::version;

@@ -23,7 +23,7 @@ fn news(world: &TestCluster, news: bases::Report) -> Report {
 }
 
 /// Reports an archive that is up to date, with these base backups. Each is a label and the time at which it finished.
-fn list(world: &mut TestCluster, all: &[(&str, u64)]) {
+pub fn list(world: &mut TestCluster, all: &[(&str, u64)]) {
     let status = report(world, "vn-1", &[(all[0].1, world.now)]);
     send(world, status);
     let listed = all.iter().map(|&(label, finished)| Base {

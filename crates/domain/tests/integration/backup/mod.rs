@@ -13,6 +13,7 @@ pub mod mask;
 pub mod registry;
 pub mod remove;
 pub mod restore;
+pub mod retention;
 pub mod schedule;
 pub mod status;
 pub mod store_copies;

@@ -14,6 +14,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::checkpoint_service_server::CheckpointService;
 use tonic::{Request, Response, Status};
 
+use super::history;
 use crate::api::context::HandlerContext;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::policy::{self, Denied, Intent};
@@ -91,8 +92,14 @@ impl CheckpointService for CheckpointHandler {
         };
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         order.validate().map_err(|(field, why)| error::field(field, why))?;
-        let intent = Intent::new(Command::Checkpoint(order)).once(key);
-        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let mut found = Vec::new();
+        if wire.retention_days > 0 {
+            let (founded, now) = (history::founded(&self.ctx).await, controllers::now(&state));
+            found.extend(audit::retention::shortened(&state, wire.retention_days, founded, now));
+        }
+        let intent = Intent::new(Command::Checkpoint(order)).once(key).with_consequences(found);
+        let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateCheckpointSettingsResponse { status: Some(status_of(&outcome.state)) }))
     }
 }

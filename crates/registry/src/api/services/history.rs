@@ -1,4 +1,4 @@
-//! Reads the audit records that compliance reports and erasure receipts need.
+//! Reads the audit records that compliance reports, erasure receipts and changes of retention need.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use reeve_domain::compliance::data_access::{self, AccessLog};
 use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::{Stamp, State, TenantId};
 
+use crate::api::context::HandlerContext;
 use crate::archive::{Archive, ArchiveError};
 
 /// The number of records fetched by each read of the archive.
@@ -37,14 +38,22 @@ impl Origins {
     }
 }
 
+/// When the cluster was created. If this node cannot read that, the cluster counts as older than any retention.
+pub(super) async fn founded(ctx: &HandlerContext) -> Stamp {
+    let archive = ctx.node.archive.clone();
+    let first = ctx.archived(move || first_record(&archive, "fleet")).await;
+    first.ok().flatten().map_or(Stamp(0), |record| record.stamp)
+}
+
+fn first_record(archive: &Archive, shard: &str) -> Result<Option<RecordFields>, ArchiveError> {
+    let record = archive.records(shard, 1, 1)?.pop().filter(|record| record.sequence == 1);
+    Ok(record.and_then(|record| audit::decode(&record.canonical).ok()))
+}
+
 /// Reads the first audit record of the fleet, and of each existing or deleted tenant.
 pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, ArchiveError> {
-    let first = |shard: &str| -> Result<Option<RecordFields>, ArchiveError> {
-        let record = archive.records(shard, 1, 1)?.pop().filter(|record| record.sequence == 1);
-        Ok(record.and_then(|record| audit::decode(&record.canonical).ok()))
-    };
     let mut origins = Origins {
-        founded: first("fleet")?.map(|record| record.stamp),
+        founded: first_record(archive, "fleet")?.map(|record| record.stamp),
         lineage: Lineage::of(state),
         clonings: BTreeMap::new(),
     };
@@ -58,7 +67,7 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
         state.tenants.keys().chain(state.tombstones.keys()).collect()
     };
     for id in ids.into_iter().filter(|id| state.heads.contains_key(id.as_str())) {
-        let Some(record) = first(id.as_str())? else {
+        let Some(record) = first_record(archive, id.as_str())? else {
             origins.lineage.incomplete = Some("this node lacks some tenants' first audit records".to_owned());
             continue;
         };

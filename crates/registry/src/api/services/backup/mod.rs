@@ -15,9 +15,10 @@ pub(super) mod wal_archive;
 use std::collections::BTreeSet;
 
 use reeve_convert::{self as convert, BadField};
+use reeve_domain::audit;
 use reeve_domain::backup::mask::copy::MakeCopy;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::retention::{expire, remove};
+use reeve_domain::backup::retention::{expire, remove, shortened};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
 use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
@@ -31,6 +32,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::backup_service_server::BackupService;
 use tonic::{Request, Response, Status};
 
+use super::history;
 use super::tenant::operation_of;
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
@@ -55,11 +57,14 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let order = new_store::parse(&self.ctx.node.authority, &wire)?;
         let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
-        let command = match wire.check_only {
-            true => Command::CheckStore(order),
-            false => Command::AddStore(order),
+        let intent = match wire.check_only {
+            true => intent(Command::CheckStore(order), key),
+            false => {
+                let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+                let lost = shortened::by_window(&before, &order, controllers::now(&before));
+                intent(Command::AddStore(order), key).with_consequences(lost)
+            }
         };
-        let intent = intent(command, key);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let check = state.store_checks.get(&name).filter(|_| wire.check_only);
@@ -126,8 +131,13 @@ impl BackupService for BackupHandler {
             order.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
         }
         let tenant = order.tenant.clone();
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), tenant.as_ref())?;
-        let intent = intent(Command::UpdatePolicy(order), key);
+        let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let permit = policy::decide(&before, &call.caller, call.action(), tenant.as_ref())?;
+        let lost = {
+            let grant = policy::authorize_role(&before, &call.caller, call.action())?;
+            shortened::by_policy(&before, &order, &|id| grant.sees_id(id), controllers::now(&before))
+        };
+        let intent = intent(Command::UpdatePolicy(order), key).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let policy = match &tenant {
@@ -146,8 +156,16 @@ impl BackupService for BackupHandler {
         let reason = parse::reason(wire.reason)?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let command = Command::SetHold(backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold });
-        let intent = intent(command, key).because(reason);
+        let order = backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold };
+        let mut lost = Vec::new();
+        if !order.hold {
+            let founded = history::founded(&self.ctx).await;
+            let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+            let now = controllers::now(&before);
+            lost.extend(shortened::by_hold(&before, &order, now));
+            lost.extend(audit::retention::unheld(&before, &tenant, founded, now));
+        }
+        let intent = intent(Command::SetHold(order), key).because(reason).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SetLegalHoldResponse {

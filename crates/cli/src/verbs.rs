@@ -105,7 +105,7 @@ pub const VERBS: &[Verb] = &[
     verb("backup ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("backup show", Reads, ITEM).aliases(&["get"]),
     verb("backup verify", Changes, ITEM),
-    verb("backup rm", Destroys, ITEM).aliases(&["delete", "remove"]).reason(),
+    verb("backup rm", Destroys, ITEM).aliases(&["delete", "remove"]).reason().accepts(&[Kind::LastBackup]),
     verb("backup extract", Reads, BASIC),
     verb("backup restore-server", WritesFiles, BASIC),
     verb("backup policy", Changes, ITEM).reason().accepts(&[Kind::BackupLoss]),
@@ -114,7 +114,10 @@ pub const VERBS: &[Verb] = &[
     verb("backup base verify", Changes, BASIC),
     verb("backup store add", Changes, ITEM).reason().accepts(&[Kind::BackupLoss]),
     verb("backup store ls", Reads, NAMED_LIST).aliases(&["list"]),
-    verb("backup store rm", Destroys, ITEM).aliases(&["delete", "remove"]).reason(),
+    verb("backup store rm", Destroys, ITEM)
+        .aliases(&["delete", "remove"])
+        .reason()
+        .accepts(&[Kind::StoreInUse]),
     verb("restore", Destroys, ITEM).reason(),
     verb("restore undo", Destroys, ITEM).reason(),
     verb("restore discard", Destroys, ITEM).reason(),

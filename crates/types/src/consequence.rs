@@ -40,6 +40,8 @@ kinds! {
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     BackupLoss: "backup_loss", "accept-backup-loss", "Backups, replaced databases or restorable times are deleted";
     AuditLoss: "audit_loss", "accept-audit-loss", "Stored audit records are deleted";
+    LastBackup: "last_backup", "force", "A backup is deleted that may be a tenant's last usable one";
+    StoreInUse: "store_in_use", "force", "Reeve stops using a store that holds backups, WAL or audit records";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
 }

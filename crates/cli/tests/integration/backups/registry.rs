@@ -48,7 +48,7 @@ async fn the_registry_backs_itself_up_into_the_first_store_and_its_copy() -> Res
     has_backup_with("vn", 2).await?;
     has_backup_with("far", 2).await?;
     app.expect("backup store ls", 0, &["vn gets the registry's backups; the newest is"])?;
-    app.expect("backup store rm far", 2, &["it holds the registry's backups", "--force"])?;
+    app.expect("backup store rm far", 4, &["holds: the registry's backups", "--force"])?;
 
     // While the store `vn` is not mounted, `status` reports that backups to it fail. Its copy, the store `far`, still
     // receives the registry's backups.

@@ -52,6 +52,7 @@ async fn removes_a_backup(app: &Hospitals<'_>) -> Result<()> {
     app.expect(&remove(&removed.id), 0, &[])?;
     ensure!(!fs::exists(folder)? && app.objects(kept)?.len() == 2);
     app.expect(&remove(&removed.id), 3, &["BACKUP_NOT_FOUND"])?;
+    app.expect(&format!("{} --dry-run", remove(&kept.id)), 0, &["only usable backup (needs --force)"])?;
     app.expect(&remove(&kept.id), 4, &["only usable backup", "--force"]).map(drop)
 }
 

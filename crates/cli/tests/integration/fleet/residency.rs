@@ -78,7 +78,7 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     fs::rename(&unmounted, &backups)?;
     arrives(&vn, "first_here").await?;
 
-    app.expect("backup store rm vn", 2, &["audit store of region vn"])?;
+    app.expect("backup store rm vn", 4, &["audit records (--force)"])?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expire::{self, Expire};
 use crate::backup::{Backup, deleted, policy, store};
+use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
 use crate::group::integrity::guard;
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
@@ -36,6 +37,25 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     expire.start(state, at, actor, start, false)
 }
 
+/// The consequence of deleting a backup that may be the tenant's last usable one.
+pub fn consequence(state: &State, tenant: &TenantId, id: &BackupId) -> Option<Consequence> {
+    let slug = deleted::slug_of(state, tenant).ok()?;
+    Some(Kind::LastBackup.because(format!("tenant {slug}: {}", why_needed(state, tenant, id)?)))
+}
+
+/// Why the tenant still needs this backup. The text is also part of a stored refusal, so its wording is fixed.
+fn why_needed(state: &State, tenant: &TenantId, id: &BackupId) -> Option<String> {
+    let usable = || state.backups.get(tenant).into_iter().flat_map(|c| &c.backups).filter(|b| b.protects());
+    if !usable().any(|backup| backup.at.id == *id) {
+        None
+    } else if usable().count() == 1 {
+        Some(format!("{id} is its only usable backup"))
+    } else {
+        let is_damaged = guard::is_damaged(state, tenant);
+        is_damaged.then(|| format!("its database is damaged, and {id} may be its last healthy copy"))
+    }
+}
+
 /// Finds the backup and checks that it may be deleted. A backup that is already marked as being deleted is accepted,
 /// so that a failed deletion can be retried.
 fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
@@ -48,15 +68,12 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     let backup =
         backup.ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no backup {id}")))?;
     let user = state.open_operations().find(|o| o.backups().contains(&backup.at));
-    let is_only = backup.protects() && all.iter().filter(|backup| backup.protects()).count() == 1;
     let next = if policy::is_held(state, &order.tenant) {
         "it is under a legal hold; lift that first".to_owned()
     } else if let Some(user) = user {
         format!("operation {} is using backup {id}; wait for that, or cancel it", user.id)
-    } else if is_only && !order.force {
-        format!("{id} is its only usable backup; --force removes it anyway")
-    } else if backup.protects() && guard::is_damaged(state, &order.tenant) && !order.force {
-        format!("its database is damaged, and {id} may be its last healthy copy; --force removes it anyway")
+    } else if let Some(why) = why_needed(state, &order.tenant, id).filter(|_| !order.force) {
+        format!("{why}; --force removes it anyway")
     } else {
         return Ok(backup);
     };

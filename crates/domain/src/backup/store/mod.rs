@@ -3,6 +3,7 @@
 pub mod check;
 pub mod copy;
 pub mod encryption;
+pub mod in_use;
 
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,15 @@
-//! Removing one backup.
+//! Removing one backup, or a store.
 
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::retention::remove;
+use reeve_domain::backup::store::{self, in_use};
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::{Command, backup};
 
 use super::fixture::*;
-use crate::fixture::name;
+use super::store_copies::copy;
+use crate::fixture::{TestCluster, name};
 
 #[test]
 fn removing_a_backup_is_refused_under_a_legal_hold_or_if_it_is_in_use_or_the_last_one() {
@@ -65,4 +67,27 @@ fn removing_the_last_backup_of_a_deleted_tenant_needs_a_group_in_the_region_of_t
     // empty, Reeve can tell that the store is not mounted.
     let store = world.state.backup_stores.keys().next().unwrap().clone();
     assert!(reeve_domain::tenant::erasure::erase::has_backups(&world.state, &store));
+}
+
+#[test]
+fn a_removal_has_a_consequence_exactly_when_it_needs_force() {
+    let mut world = cluster();
+    let only = world.back_up(1);
+    let last = |world: &TestCluster| remove::consequence(&world.state, &tenant(1), &only);
+    assert!(last(&world).unwrap().description.ends_with("is its only usable backup"));
+    world.back_up(1);
+    assert_eq!(last(&world), None);
+
+    world.backup(add_store("eu", "eu")).unwrap();
+    let order =
+        |store: &str| store::Remove { name: name(store), force: false, holds_registry_backups: false };
+    let found = |world: &TestCluster, store: &str| {
+        in_use::consequence(&world.state, &order(store)).map(|one| one.description).unwrap_or_default()
+    };
+    assert!(found(&world, "vn").ends_with("holds: 2 backups of 1 tenant, audit records"));
+    assert_refused(world.backup(backup::Command::RemoveStore(order("vn"))), "--force");
+    assert_eq!(found(&world, "eu"), "");
+    world.backup(backup::Command::RemoveStore(order("eu"))).unwrap();
+    world.backup(backup::Command::AddStore(copy("far", "vn", "vn"))).unwrap();
+    assert!(found(&world, "vn").contains("its copy far, which lacks 2 backups of 1 tenant"));
 }

@@ -22,6 +22,7 @@ use reeve_domain::backup::retention::{expire, remove, shortened};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
 use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
+use reeve_domain::consequence::Kind;
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
@@ -108,15 +109,20 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RemoveStoreRequest>,
     ) -> Result<Response<v1::RemoveStoreResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::StoreInUse, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let (name, node) = (parse::name("store", &wire.store)?, &self.ctx.node);
-        let published = node.consensus.published();
+        let permit = self.fleet_permit(&call)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let holds_registry_backups =
-            node.automatic_backups.stores(&published.state).iter().any(|store| store.name == name);
-        let command = Command::RemoveStore(store::Remove { name, force: wire.force, holds_registry_backups });
-        let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
-        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+            node.automatic_backups.stores(&state).iter().any(|store| store.name == name);
+        let mut order = store::Remove { name, force: wire.force, holds_registry_backups };
+        let in_use = store::in_use::consequence(&state, &order);
+        // A command with a consequence is proposed only if the caller has accepted it.
+        order.force |= in_use.is_some();
+        let intent = intent(Command::RemoveStore(order), key).with_consequences(in_use);
+        self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))
     }
 
@@ -291,21 +297,30 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RemoveBackupRequest>,
     ) -> Result<Response<v1::RemoveBackupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::LastBackup, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let why = "must be an id such as b_0123456789abcdef from `reeve backup ls TENANT`";
         let backup = BackupId::parse(&wire.backup).map_err(|_| BadField::new("backup", why))?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let confirm = lookup::confirmation(&state, &tenant, wire.confirm, wire.validate_only);
+        let last = remove::consequence(&state, &tenant, &backup);
         let command = Command::Remove(remove::Start {
             tenant,
             operation: new_operation(),
             backup,
             confirm,
-            force: wire.force,
+            // A command with a consequence is proposed only if the caller has accepted it.
+            force: wire.force || last.is_some(),
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = intent(command, key).with_consequences(last);
+        let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
+        let (id, _) = operation_of(&outcome)?;
+        let operation = self.ctx.find_operation(&outcome.state, &id).await?;
+        let liveness = self.ctx.liveness().await;
+        let operation = operation.map(|operation| liveness.operation(&operation));
         Ok(Response::new(v1::RemoveBackupResponse { operation }))
     }
 

@@ -72,7 +72,7 @@ pub const VERBS: &[Verb] = &[
     verb("tenant delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason().accepts(&[Kind::NoBackup]),
     verb("tenant undelete", Changes, ITEM).reason(),
     verb("tenant reclaim", Changes, ITEM).reason(),
-    verb("tenant erase", Destroys, ITEM).reason(),
+    verb("tenant erase", Destroys, ITEM).reason().accepts(&[Kind::CopiesRemain, Kind::RowsRemain]),
     verb("tenant erasure", Reads, ITEM),
     verb("tenant move", Changes, ITEM).reason(),
     verb("tenant switch", Changes, ITEM).reason(),

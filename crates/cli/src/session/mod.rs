@@ -193,6 +193,12 @@ impl Session {
         reeve_proto::audit_reason::with(self.reviewed(request), &self.globals.reason)
     }
 
+    /// Forgets the consequences that this run's dry runs have found so far. Their need for an approval stays.
+    pub fn forget_consequences(&self) {
+        let review = self.dry_runs.take();
+        self.dry_runs.add(reeve_client::v1::Review { consequences: Vec::new(), ..review });
+    }
+
     /// Fetches the cluster version. Every registry node and agent supports this version.
     pub async fn cluster_version(&self) -> Result<u32, Failure> {
         let request = self.ask(reeve_client::v1::GetClusterRequest::default());

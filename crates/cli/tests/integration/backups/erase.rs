@@ -83,11 +83,14 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     app.expect("tenant unhold hue", 0, &[])?;
     app.expect("tenant erase hue", 2, &["--confirm hue"])?;
     app.expect("tenant erase hue --confirm vinh", 2, &[])?;
-    let planned = app.expect("tenant erase hue --dry-run", 0, &["hue would be erased", "store far"])?;
+    let refusal = ["these copies keep the tenant's rows: copy", "--with-copies", "--keep-copies"];
+    app.expect("tenant erase hue --confirm hue", 4, &refusal)?;
+    let plan = ["hue would be erased", "store far", "rows: copy (needs --keep-copies)"];
+    let planned = app.expect("tenant erase hue --dry-run", 0, &plan)?;
     ensure!(!planned.contains("op_"), "the dry run names an operation: {planned}");
     ensure!(folders.iter().all(|folder| folder.join("key").exists()));
 
-    let receipt = app.admin.json("tenant erase hue --confirm hue --timeout 120s", 0)?;
+    let receipt = app.admin.json("tenant erase hue --confirm hue --keep-copies --timeout 120s", 0)?;
     for subject in [
         "databases on group vn-1",
         "databases on group eu-1",
@@ -109,7 +112,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     }
     app.expect("tenant undelete hue", 3, &[])?;
     app.expect(&format!("backup verify vinh {}", neighbour.id), 0, &[])?;
-    app.expect("tenant erase hue --confirm hue", 0, &["gone"])?;
+    app.expect("tenant erase hue --confirm hue --keep-copies", 0, &["gone"])?;
     no_key_opens(app, &saved).await
 }
 

@@ -152,7 +152,13 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     app.expect("compliance report hue", 10, &["between was exported", "of copy second"])?;
     app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
 
-    let erase = "tenant erase hue --confirm hue --with-copies";
+    // The copy that has gone live stops the command before it erases any other.
+    let refused =
+        app.expect("tenant erase hue --confirm hue --with-copies", 4, &["rows stay in copy successor"])?;
+    ensure!(!refused.contains("these copies keep"), "{refused}");
+    app.expect("tenant erasure between", 3, &[])?;
+
+    let erase = "tenant erase hue --confirm hue --with-copies --keep-copies";
     app.expect("tenant hold second", 0, &[])?;
     app.expect(erase, 4, &["nothing was erased", "second", "legal hold"])?;
     app.expect("tenant unhold second", 0, &[])?;
@@ -168,9 +174,9 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     app.expect(erase, 5, &["nothing was erased", "policy copies"])?;
     app.expect("tenant erasure hue", 3, &[])?;
     app.expect(
-        "tenant erase hue --confirm hue",
+        "tenant erase hue --confirm hue --keep-copies",
         0,
-        &["still hold its rows", "copy second remains", "exports of between"],
+        &["copy second remains", "exports of between"],
     )?;
 
     apply("tenant.delete", "unless { context.approved }")?;

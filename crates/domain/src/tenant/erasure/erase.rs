@@ -249,7 +249,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 
 /// Builds the erasure's record, with the groups and stores that may hold the tenant's data. If the tenant was erased
 /// before, the earlier record is extended.
-fn find_locations(
+pub(super) fn find_locations(
     state: &State,
     at: Stamp,
     actor: &str,

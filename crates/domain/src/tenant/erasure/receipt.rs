@@ -50,9 +50,7 @@ fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> E
 pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64>, now: Stamp) -> Vec<Entry> {
     let visits: Vec<Visit> = erasure.ids.iter().flat_map(|id| location_history::of(state, id, now)).collect();
     let mut entries: Vec<Entry> = left_databases(state, erasure).map(left_database).collect();
-    let earlier = family.relatives.iter().filter(|one| one.is_earlier_id && !one.hidden).map(|one| &one.id);
-    let ids: BTreeSet<_> = erasure.ids.iter().chain(earlier).collect();
-    entries.extend(ids.into_iter().filter_map(|id| sources::imported_from(state, id)).map(import_source));
+    entries.extend(import_sources(state, erasure, family).into_iter().map(import_source));
     entries.extend(databases(state, erasure, &visits));
     entries.extend(statements(state, erasure));
     entries.extend(stores(state, erasure));
@@ -104,7 +102,10 @@ pub fn of(state: &State, erasure: &Erasure, family: &Family, keep_ms: Option<u64
 const REPEAT: &str = "run `reeve tenant erase` again";
 
 /// The tenant's adopted databases that Reeve did not drop. An erasure does not touch them.
-fn left_databases<'a>(state: &'a State, erasure: &'a Erasure) -> impl Iterator<Item = &'a LeftDatabase> {
+pub(super) fn left_databases<'a>(
+    state: &'a State,
+    erasure: &'a Erasure,
+) -> impl Iterator<Item = &'a LeftDatabase> {
     erasure.ids.iter().filter_map(move |id| state.left_databases.get(id))
 }
 
@@ -116,6 +117,17 @@ fn left_database(left: &LeftDatabase) -> Entry {
         }
     };
     entry(format!("database {} on group {}", left.database, left.group), Fate::Remains(None), why)
+}
+
+/// The addresses of the databases that the tenant was imported from. `None` stands for a dump.
+pub(super) fn import_sources<'a>(
+    state: &'a State,
+    erasure: &Erasure,
+    family: &Family,
+) -> Vec<Option<&'a str>> {
+    let earlier = family.relatives.iter().filter(|one| one.is_earlier_id && !one.hidden).map(|one| &one.id);
+    let ids: BTreeSet<_> = erasure.ids.iter().chain(earlier).collect();
+    ids.into_iter().filter_map(|id| sources::imported_from(state, id)).collect()
 }
 
 /// The entry for the database or the dump that the tenant was imported from.

@@ -5,8 +5,9 @@ use reeve_domain::backup::{self, store};
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Status};
-use reeve_domain::tenant::erasure::erase;
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
+use reeve_domain::tenant::erasure::{erase, remains};
+use reeve_domain::tenant::lineage::Family;
 use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
 use crate::backup::fixture::*;
@@ -26,6 +27,14 @@ pub fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
 pub fn run(world: &mut TestCluster, number: u64) {
     let operation = start(world, number).unwrap();
     assert_eq!(world.finish(&operation), Status::Done);
+}
+
+/// The consequences of erasing a tenant, each as `kind: description`.
+pub fn consequences(world: &TestCluster, number: u64, family: &Family) -> Vec<String> {
+    let order =
+        erase::Start { tenant: tenant(number), operation: world.next_operation(), confirm: String::new() };
+    let found = remains::consequences(&world.state, &order, family, Stamp(world.now));
+    found.iter().map(|one| format!("{}: {}", one.kind.name(), one.description)).collect()
 }
 
 #[track_caller]
@@ -130,6 +139,10 @@ fn unreachable_copies_are_not_reported_as_erased() {
     world.start(order).unwrap();
     assert_refused(start(&mut world, 1), "every group is fenced");
     world.say(Command::UnfenceGroup { group: name("vn-2") });
+    assert_eq!(
+        consequences(&world, 1, &Family::default()),
+        ["rows_remain: the tenant's rows stay in fenced group vn-1"]
+    );
     run(&mut world, 1);
     assert_eq!(fate(&world, 1, "databases on group vn-1"), Fate::NotChecked);
     assert_eq!(fate(&world, 1, "versions in store wal"), Fate::NotChecked);

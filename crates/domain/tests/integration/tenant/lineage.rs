@@ -12,7 +12,7 @@ use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::values::Slug;
 use reeve_domain::{OperationId, Stamp, TenantId, audit};
 
-use super::erase::{delete, run};
+use super::erase::{consequences, delete, run};
 use crate::backup::fixture::*;
 use crate::backup::mask::{announce_capability, go_live, make_copy};
 use crate::compliance::{assert_line, report};
@@ -171,4 +171,33 @@ fn the_residency_check_covers_the_data_of_a_copy_of_a_copy() {
     delete(&mut world, 21, true);
     let checks = report(&world, true, &Default::default(), &family(&world, 1)).checks;
     assert_line(&checks, "residency", Outcome::Failed, "backups far is in region eu");
+}
+
+#[test]
+fn an_erasure_has_consequences_while_unmasked_copies_keep_the_rows() {
+    let mut world = able_to_copy();
+    copy(&mut world, 1, 20, "plain", None);
+    copy(&mut world, 1, 21, "masked", Some(Rule::Null));
+    copy(&mut world, 20, 22, "successor", None);
+    world.backup(go_live(22, "successor")).unwrap();
+    delete(&mut world, 1, true);
+    let expected = [
+        "copies_remain: these copies keep the tenant's rows: plain",
+        "rows_remain: the tenant's rows stay in copy successor",
+    ];
+    assert_eq!(consequences(&world, 1, &family(&world, 1)), expected);
+    let hidden = family_for(&world, 1, &|id| *id != tenant(20));
+    assert_eq!(
+        consequences(&world, 1, &hidden),
+        ["rows_remain: the tenant's rows stay in copy (hidden), copy successor"]
+    );
+
+    for number in [20, 22] {
+        delete(&mut world, number, true);
+        assert!(!consequences(&world, 1, &family(&world, 1)).is_empty(), "its backups still have the rows");
+        run(&mut world, number);
+    }
+    assert_eq!(consequences(&world, 1, &family(&world, 1)), Vec::<String>::new());
+    let unread = Family { incomplete: Some("the archive is down".to_owned()), ..Family::default() };
+    assert!(consequences(&world, 1, &unread)[0].ends_with("incomplete: the archive is down"));
 }

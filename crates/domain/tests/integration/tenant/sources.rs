@@ -10,7 +10,7 @@ use reeve_domain::tenant::erasure::receipt::{self, Fate};
 use reeve_domain::tenant::sources::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
 use reeve_domain::{OperationId, Stamp};
 
-use super::erase::{delete, run};
+use super::erase::{consequences, delete, run};
 use super::lineage::family;
 use crate::backup::fixture::{assert_refused, cluster, folder_store, tenant};
 use crate::backup::wal_archive;
@@ -165,4 +165,13 @@ fn the_restore_window_of_an_import_begins_when_the_tenant_is_activated() {
     assert_eq!(world.finish(&operation), Status::Done);
     assert!(begins(&world) > Some(Stamp(loading)));
     assert_refused(world.start_restore(20, wal_archive::at(loading)), "outside the window");
+}
+
+#[test]
+fn the_database_that_a_tenant_was_imported_from_is_a_consequence_of_its_erasure() {
+    let mut world = cluster();
+    import(&mut world, 20, "shop", IMPORTED_FROM, "old:5432/shop");
+    delete(&mut world, 20, false);
+    let expected = "rows_remain: the tenant's rows stay in source database old:5432/shop";
+    assert_eq!(consequences(&world, 20, &family(&world, 20)), [expected]);
 }

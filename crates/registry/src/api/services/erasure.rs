@@ -2,8 +2,8 @@
 
 use reeve_convert::{BadField, time};
 use reeve_domain::backup;
-use reeve_domain::tenant::erasure::erase;
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
+use reeve_domain::tenant::erasure::{erase, remains};
 use reeve_domain::tenant::lineage::{Family, Lineage};
 use reeve_domain::{Answer, Command, OperationId, Stamp, State, TenantId};
 use reeve_proto::error::{self, Reason};
@@ -42,21 +42,16 @@ impl ErasureService for ErasureHandler {
             true => erase::confirmation(&state, &tenant),
             false => wire.confirm,
         };
-        let command = backup::Command::Erase(erase::Start {
-            tenant,
-            operation: OperationId::from_random(rand::random()),
-            confirm,
-        });
-        let intent = Intent::new(Command::Backup(command)).once(key);
-        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        let family = self.family(&call, &state, &tenant).await?;
+        let order = erase::Start { tenant, operation: OperationId::from_random(rand::random()), confirm };
+        let left = remains::consequences(&state, &order, &family, controllers::now(&state));
+        let intent =
+            Intent::new(Command::Backup(backup::Command::Erase(order))).once(key).with_consequences(left);
+        let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &outcome.answer else {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
-        // `family` reads from the archive the audit records that the given State refers to. A dry run's State refers
-        // to a record that is never written. After a dry run, therefore, pass the State from before the dry run.
-        let recorded = if wire.validate_only { &state } else { &outcome.state };
-        let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::EraseTenantResponse {
             operation: found.map(|operation| liveness.operation(&operation)),
@@ -93,7 +88,7 @@ impl ErasureHandler {
     }
 
     /// Searches the audit log for tenants that are related to `tenant`, such as its clones. If the log cannot be read,
-    /// the erasure still proceeds, and its receipt reports the problem.
+    /// the family is marked as incomplete.
     async fn family(
         &self,
         call: &AdmittedCall,

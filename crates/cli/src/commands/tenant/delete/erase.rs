@@ -2,7 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1::{self, ErrorReason, erasure_entry};
-use reeve_proto::review::{Accepted, Kind, accepting};
+use reeve_proto::review::{self, Accepted, Consequence, Kind, accepting};
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
@@ -13,11 +13,13 @@ use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
 
 const NOT_ERASED: &str = "the tenant was not erased";
+/// The consequences that `--keep-copies` accepts.
+const REMAINS: [Kind; 2] = [Kind::CopiesRemain, Kind::RowsRemain];
 
 /// Destroy a deleted tenant's remaining databases, its backups and its key
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nAn erasure cannot be undone, and is refused under a legal hold. The receipt lists each item as gone, as remaining until a given date, or as not checked."
+    after_help = "Examples:\n  reeve tenant erase cho-ray --dry-run\n  reeve tenant erase cho-ray --confirm cho-ray\n  reeve tenant erase cho-ray --with-copies --dry-run\n\nAn erasure cannot be undone, and is refused under a legal hold. If copies or other places keep the rows, it needs --with-copies or --keep-copies. The receipt lists each item as gone, as remaining until a given date, or as not checked."
 )]
 pub struct Erase {
     /// The deleted tenant's id or slug
@@ -27,7 +29,7 @@ pub struct Erase {
     confirm: Option<String>,
     /// First delete and erase the tenant's unmasked copies
     ///
-    /// This includes copies of copies. A copy that has gone live is kept.
+    /// This includes copies of copies. A copy that has gone live is kept, which needs --keep-copies too.
     #[arg(long, conflicts_with = "no_wait")]
     with_copies: bool,
     #[command(flatten)]
@@ -136,7 +138,8 @@ impl Show for Receipt {
 
 pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure> {
     let mut erasures = session.api()?.erasures();
-    let refused = |status: tonic::Status| Failure::from(status).doing(NOT_ERASED);
+    let refused = |status: tonic::Status| not_erased(status.into());
+    let mut accepted: Accepted = REMAINS.into_iter().filter(|kind| session.accepts(*kind)).collect();
     let mut request = v1::EraseTenantRequest {
         request_id: session.request_id(),
         tenant: args.tenant,
@@ -144,8 +147,9 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         validate_only: true,
     };
     if args.trial.dry_run || args.confirm.is_none() || args.with_copies {
-        let tried = erasures.erase_tenant(session.ask(request.clone())).await;
-        let receipt = Receipt::from(tried.map_err(refused)?.into_inner().erasure.unwrap_or_default());
+        let tried = erasures.erase_tenant(session.ask(request.clone())).await.map_err(refused)?;
+        let left = left_behind(review::of(tried.metadata()), args.with_copies);
+        let receipt = Receipt::from(tried.into_inner().erasure.unwrap_or_default());
         let mut copies = receipt.copies.clone();
         copies.retain(|copy| args.with_copies && !copy.masked && !copy.gone_live);
         for copy in &copies {
@@ -153,12 +157,15 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
                 failure.doing(format!("nothing was erased, because copy {} cannot be erased", copy.slug))
             })?;
         }
+        // Each dry run has assumed that the other copies stay.
+        session.forget_consequences();
         let also = match copies.is_empty() {
             true => String::new(),
             false => format!(", with its copies {}", slugs(&copies)),
         };
         let name = receipt.name().to_owned();
         if args.trial.dry_run {
+            session.check_consequences(&left, true)?;
             // The dry run stored no request and no operation.
             let receipt = Receipt { request_time: String::new(), operation_id: String::new(), ..receipt };
             return args.trial.print(session, format!("{name} would be erased{also}"), receipt);
@@ -172,11 +179,13 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
             ),
         };
         request.confirm = confirmed(args.confirm, &confirmation, args.trial)?;
+        session.check_consequences(&left, false).map_err(not_erased)?;
+        left.iter().for_each(|one| accepted.insert(one.kind));
         request.tenant = receipt.tenant_id;
         erase_copies(session, &copies).await?;
     }
     request.validate_only = false;
-    let started = erasures.erase_tenant(session.ask(request)).await;
+    let started = erasures.erase_tenant(accepting(session.ask(request), &accepted)).await;
     let operation = started.map_err(refused)?.into_inner().operation;
     if args.wait.no_wait {
         return wait::answer(session, operation, &args.wait, ExpectedOutcome::Done).await;
@@ -188,6 +197,23 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
     wait::verdict(&ended, ExpectedOutcome::Done).map_err(|failure| {
         failure.fix("the data that was already erased stays erased; remove the cause, and run `reeve tenant erase` again")
     })
+}
+
+/// The consequences that an erasure still has once this command has erased the copies that it was asked to.
+fn left_behind(review: v1::Review, with_copies: bool) -> Vec<Consequence> {
+    let all = review.consequences.into_iter();
+    let known = all.filter_map(|one| Some(Kind::from_name(&one.kind)?.because(one.description)));
+    known.filter(|one| !with_copies || one.kind != Kind::CopiesRemain).collect()
+}
+
+fn not_erased(failure: Failure) -> Failure {
+    let failure = failure.doing(NOT_ERASED);
+    match failure.reason {
+        Some(ErrorReason::ConsequencesNotAccepted) => failure.fix(
+            "--with-copies erases the copies that have not gone live, and --keep-copies accepts whatever is left",
+        ),
+        _ => failure,
+    }
 }
 
 /// A dry run of [`erase_copy`], so that a legal hold or a policy stops the command before anything is destroyed.
@@ -276,7 +302,9 @@ async fn request_erasure(
         confirm: confirm.unwrap_or_default().to_owned(),
         validate_only: confirm.is_none(),
     };
-    Ok(session.api()?.erasures().erase_tenant(session.ask(request)).await?.into_inner())
+    // What a copy leaves behind is checked with the original, which is erased last.
+    let request = accepting(session.ask(request), &Accepted::from_iter(REMAINS));
+    Ok(session.api()?.erasures().erase_tenant(request).await?.into_inner())
 }
 
 async fn finish(session: &Session, operation: Option<v1::Operation>) -> Result<(), Failure> {
@@ -296,11 +324,5 @@ async fn print(session: &Session, tenant: String) -> Result<(), Failure> {
     let request = session.ask(v1::GetErasureRequest { tenant });
     let response = session.api()?.erasures().get_erasure(request).await?;
     let receipt = Receipt::from(response.into_inner().erasure.unwrap_or_default());
-    session.print(&receipt)?;
-    let mut unmasked = receipt.copies;
-    unmasked.retain(|copy| !copy.masked);
-    if !unmasked.is_empty() {
-        session.complain(&format!("warning: these copies still hold its rows: {}", slugs(&unmasked)));
-    }
-    Ok(())
+    session.print(&receipt)
 }

@@ -54,7 +54,7 @@ const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Na
 pub const VERBS: &[Verb] = &[
     verb("status", Reads, BASIC),
     verb("tenant create", Changes, ITEM),
-    verb("tenant apply", Changes, LIST).reason(),
+    verb("tenant apply", Changes, LIST).reason().accepts(&[Kind::ClaimsRemoved]),
     verb("tenant ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("tenant get", Reads, ITEM).aliases(&["show"]),
     verb("tenant status", Reads, ITEM).columns(),

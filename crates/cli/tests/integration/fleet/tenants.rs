@@ -298,7 +298,11 @@ fn one_bad_row_stops_everything(lists: &Lists) -> Result<()> {
 fn a_list_updates_tenants_and_swaps_their_domains(lists: &Lists) -> Result<()> {
     let swapped = "- {slug: one, domains: two.example, settings: {teaching: true}}\n\
                    - {slug: two, name: Two, domains: [one.example], labels: {tier: free}}\n";
-    lists.apply("swap.yaml", swapped, 0, &["-domain uno.example", "0 created, 2 updated"])?;
+    // The domains that pass from one row to the other are not removed.
+    lists.apply("swap.yaml", swapped, 4, &["removed: domain uno.example of one (--remove-claims)"])?;
+    ensure!(lists.holder("uno.example")? == "one");
+    let command = lists.command("swap.yaml", swapped)? + " --remove-claims";
+    expect(&lists.admin, &command, 0, &["-domain uno.example", "0 created, 2 updated"])?;
     ensure!(lists.holder("one.example")? == "two" && lists.holder("two.example")? == "one");
     expect(&lists.admin, "resolve uno.example", 3, &[])?;
     let one = lists.admin.json("tenant get one", 0)?;

@@ -103,7 +103,7 @@ async fn one(session: &Session, step: &Step) -> Result<(), Failure> {
         }
         Action::Update(tenant) => tenant,
     };
-    update(session, &tenant.id, |tenant| step.entry.edit(tenant)).await
+    update(session, &tenant.id, |tenant| step.edit(tenant)).await
 }
 
 /// Reads the tenant again and then edits it, so that changes made since the plan was built are not overwritten.

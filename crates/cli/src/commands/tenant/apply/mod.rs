@@ -23,6 +23,7 @@ use clap::Args;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::PriorityArgs;
 use crate::failure::Failure;
+use crate::output::format::OutputFormat;
 use crate::session::Session;
 use problems::Problems;
 use report::Report;
@@ -39,7 +40,7 @@ Columns that are kept up to date: name, domains, headers, subjects, label.NAME, 
 Columns for new tenants: region, allowed_regions, channel, schema_version, class, allowlist, connections, locale.
 
 Other columns are ignored, unless they look misspelled. An empty cell or a missing column changes nothing; a new tenant gets the default. A cell with domains, headers or \
-subjects replaces the tenant's current list of them. Tenants that are not in the file are left alone.
+subjects replaces the tenant's current list of them; dropping one needs --remove-claims. Tenants that are not in the file are left alone.
 Nothing starts unless the whole file is valid. Run the command again to finish after a failure or Ctrl-C.";
 
 /// Create or update the tenants in a CSV or YAML file; never deletes a tenant
@@ -85,8 +86,14 @@ pub async fn run(mut args: Apply, session: &Session) -> Result<(), Failure> {
     // The file's own mistakes are worth reporting even when the registry cannot be reached.
     problems.refuse(&name)?;
     let steps = planned?;
+    let checked = session.check_consequences(plan::consequence(&steps).as_slice(), args.trial.dry_run);
+    checked.map_err(|failure| failure.doing(format!("{name} was not applied")))?;
     match args.trial.dry_run {
-        true => session.print(&Report::planned(&steps)),
+        true => {
+            // JSON Lines has one line for each tenant, so there the review goes to standard error.
+            let review = if session.form() == OutputFormat::Jsonl { None } else { session.take_review() };
+            session.print(&Report::planned(&steps, review))
+        }
         false => execute::all(session, &steps).await,
     }
 }

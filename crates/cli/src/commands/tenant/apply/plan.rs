@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::Class, tenant::State};
 use reeve_convert as convert;
+use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_domain::values::Claim;
 
 use super::Apply;
@@ -31,6 +32,8 @@ pub(super) struct Step {
     pub details: Vec<String>,
     /// The claims (domains, headers or subjects) that the file moves from this tenant to another tenant.
     pub hands_over: BTreeSet<Claim>,
+    /// The claims that this tenant loses, and that the file gives to no other tenant.
+    pub removes: BTreeSet<Claim>,
 }
 
 pub(super) enum Action {
@@ -137,7 +140,31 @@ async fn step(
             (action, details, &claims_of(existing) & moving)
         }
     };
-    Ok(Step { position, entry, action, details, hands_over })
+    let mut removes = existing.map(claims_of).unwrap_or_default();
+    removes.retain(|claim| entry.drops(claim) && !moving.contains(claim));
+    Ok(Step { position, entry, action, details, hands_over, removes })
+}
+
+/// The consequence of removing claims. The registry cannot find it, because it sees the same request as for `tenant set
+/// --remove-domain`, where the user names the claim.
+pub(super) fn consequence(steps: &[Step]) -> Option<Consequence> {
+    let removed: Vec<String> = steps
+        .iter()
+        .flat_map(|step| step.removes.iter().map(move |claim| format!("{claim} of {}", step.entry.slug)))
+        .collect();
+    (!removed.is_empty()).then(|| {
+        Kind::ClaimsRemoved
+            .because(format!("claims that the file lacks are removed: {}", some_names(removed)))
+    })
+}
+
+impl Step {
+    /// The edit that makes the tenant match the row. It keeps a claim that was added after the plan was made.
+    pub fn edit(&self, tenant: &v1::Tenant) -> Edit {
+        let mut edit = self.entry.edit(tenant);
+        edit.wanted.claims.extend(&claims_of(tenant) - &self.removes);
+        edit
+    }
 }
 
 impl Entry {

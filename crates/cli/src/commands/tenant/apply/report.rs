@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::plan::{Action, Step};
 use crate::output::{Page, Show, col, lines, table, wrap};
+use crate::session::ReviewView;
 
 #[derive(Default, Serialize)]
 pub(super) struct Report {
@@ -15,6 +16,8 @@ pub(super) struct Report {
     /// The number of tenants that were not finished when the run was interrupted.
     pending: usize,
     tenants: Vec<Line>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    review: Option<ReviewView>,
 }
 
 #[derive(Serialize)]
@@ -57,9 +60,8 @@ impl Report {
     }
 
     /// The report of a dry run, which counts the planned actions.
-    pub fn planned(steps: &[Step]) -> Report {
-        let mut report = Report::started(steps);
-        report.dry_run = true;
+    pub fn planned(steps: &[Step], review: Option<ReviewView>) -> Report {
+        let mut report = Report { dry_run: true, review, ..Report::started(steps) };
         for at in 0..steps.len() {
             if report.tenants[at].result == "pending" {
                 report.record(at, Outcome::Done);
@@ -122,6 +124,10 @@ impl Show for Report {
         };
         let rows = self.tenants.iter().filter(|line| line.result != "unchanged");
         let heading = if self.dry_run { "ACTION" } else { "RESULT" };
-        table([col("TENANT"), col(heading), wrap("DETAILS")], rows.map(row)).and(self.summary())
+        let page = table([col("TENANT"), col(heading), wrap("DETAILS")], rows.map(row)).and(self.summary());
+        match &self.review {
+            Some(review) => page.and(Page::sentences(review.text())),
+            None => page,
+        }
     }
 }

@@ -279,7 +279,7 @@ pub const VERBS: &[Verb] = &[
     verb("audit key", Reads, BASIC),
     verb("audit checkpoint", Changes, BASIC),
     verb("audit save-checkpoint", Reads, BASIC),
-    verb("audit set", Changes, BASIC).accepts(&[Kind::AuditLoss]),
+    verb("audit set", Changes, BASIC).accepts(&[Kind::AuditLoss, Kind::AuditLeavesRegion]),
     verb("debug bundle", Reads, BASIC),
     verb("bench resolve", RunsWorkload, ITEM),
     verb("bench write", RunsWorkload, ITEM),

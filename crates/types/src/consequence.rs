@@ -45,6 +45,7 @@ kinds! {
     CopiesRemain: "copies_remain", "keep-copies", "Copies keep the rows of an erased tenant";
     RowsRemain: "rows_remain", "keep-copies", "An erased tenant's rows stay in a place that Reeve cannot erase with it";
     ClaimsRemoved: "claims_removed", "remove-claims", "Domains, headers or subjects no longer select their tenant";
+    AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
 }

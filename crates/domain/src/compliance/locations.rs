@@ -135,7 +135,7 @@ fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
     let audited = groups.filter(|name| !features::lacks(state, name, Feature::AuditLog));
     for group in audited.filter_map(|name| state.groups.get(name)) {
         for member in &group.members {
-            let written = regional::written_since(state, region_of(state, group, &member.name), since);
+            let written = regional::written_since(state, group, &member.name, since);
             let copies = written.iter().filter_map(|used| audit_copy::of(state, used.find(state)?));
             let all = written.iter().copied().cloned().chain(copies.map(UsedStore::of));
             stores.extend(all.map(|used| (used.url.clone(), used)));

@@ -138,6 +138,7 @@ pub(super) async fn append(
 ) -> Result<(), String> {
     let region = region_of(node, member).ok_or("the member is in no group, so its region is not known")?;
     let stores = Stores::open(node, Some(&region)).await?;
+    store::check_may_store(node, member, &stores.current)?;
     let mut head = head(node, &stores, member).await?;
     for segment in segments {
         let is_recent = memory(node).member(member).is_stored(segment);
@@ -294,7 +295,8 @@ async fn find_heads(node: &NodeContext) -> Result<(), String> {
     let published = node.consensus.published();
     let state = &published.state;
     let mut unknown: BTreeSet<Name> = state.audit_store.members.keys().cloned().collect();
-    for group in state.groups.values() {
+    // An external server sends no records, so its region needs no audit store.
+    for group in state.groups.values().filter(|group| !state.is_external(&group.name)) {
         unknown.extend(group.members.iter().map(|member| member.name.clone()));
     }
     unknown.retain(|name| memory(node).member(name).head.is_none());

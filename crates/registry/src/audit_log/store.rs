@@ -59,19 +59,27 @@ pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     Ok(store)
 }
 
-/// Like `current`, but for the records of a region's members. A region that has its own store never falls back to
-/// another store.
+/// Like `current`, but for the records of a region's members. A region that has a store never falls back to the
+/// fleet's. Call [`check_may_store`] before you write a member's records.
 pub(super) async fn of_region(node: &NodeContext, region: &Name) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
-    let Some(own) = regional::choose(state, region)? else {
+    let Some(own) = regional::choose(state, region, &node.audit_log.settings.store)? else {
         return current(node).await;
     };
     let store = open_to_write(node, state, own).await?;
-    if !state.audit_regions.has_used(&own.url) {
+    if regional::is_new_use(state, own) {
         super::propose(node, Order::UseRegional(UsedStore::of(own))).await?;
     }
     Ok(store)
+}
+
+/// Fails if the member's records must not go to the region of `store`.
+pub(super) fn check_may_store(node: &NodeContext, member: &Name, store: &AuditStore) -> Result<(), String> {
+    let published = node.consensus.published();
+    let found = published.state.backup_stores.values().find(|known| known.name.as_str() == store.name);
+    let found = found.ok_or_else(|| format!("store {} was removed", store.name))?;
+    regional::check_may_store(&published.state, member, &found.region)
 }
 
 async fn open_to_write(

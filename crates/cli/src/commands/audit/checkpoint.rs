@@ -52,12 +52,10 @@ pub struct Set {
     checkpoint_every: Option<Duration>,
     /// Make this backup store the audit store of its region.
     ///
-    /// PostgreSQL's audit records from that region are then kept only in this store.
+    /// By default, Reeve chooses one of the region's stores.
     #[arg(long, value_name = "STORE")]
     regional_store: Option<String>,
-    /// Send this region's records to the fleet's audit store again.
-    ///
-    /// The fleet's audit store may be in another region.
+    /// Send this region's records to the fleet's audit store
     #[arg(long, value_name = "REGION")]
     clear_region: Option<String>,
     /// The time between two verifications of the stores, from 1s to 90d

@@ -22,10 +22,23 @@ async fn logins_follow_a_tenant_and_an_erasure_leaves_nothing_of_it() -> Result<
     let app = Hospitals::new(&fleet, &["vinh"]).await?;
     app.onboard_movable("hue").await?;
     let id = app.sql("hue", "SELECT current_database()").await?;
+    audit_records_are_in_their_region(&app, &id).await.context("audit records")?;
     logins_follow(&app).await.context("logins")?;
     erases(&app, &id).await.context("erasure")?;
     drop(app);
     fleet.shutdown().await
+}
+
+/// The fleet's audit store is `eu`, which was added first. The tenant has only been in `vn`, and nothing is configured.
+async fn audit_records_are_in_their_region(app: &Hospitals<'_>, id: &str) -> Result<()> {
+    let holds_records = |region: &str| -> Result<bool> {
+        let store = app.fleet.backup_dir(region);
+        let (files, records) = (files_below(&store)?, store.join("audit/postgres"));
+        Ok(files.iter().any(|file| file.starts_with(&records) && file.to_string_lossy().contains(id)))
+    };
+    until("the tenant's audit records", TIMEOUT, async || Ok(holds_records("vn")?.then_some(()))).await?;
+    ensure!(!holds_records("eu")?, "audit records of vn were stored in eu");
+    app.expect("compliance report vinh", 10, &["residency passed"]).map(drop)
 }
 
 async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {

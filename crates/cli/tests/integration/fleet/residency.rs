@@ -24,7 +24,6 @@ async fn audit_records_stay_in_their_region_and_an_erasure_reaches_copies() -> R
         .await?;
     {
         let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
-        fleet.add_backup_stores(0).await?;
         app.expect("backup policy --every off", 0, &[])?;
         stay_in_their_region(&app, &fleet, &siem).await.context("regions")?;
         a_deleted_segment_is_found(&app, &fleet).await.context("verification")?;
@@ -57,9 +56,21 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
         })
         .await
     };
+    // While only `eu` has a store, the records of `vn` wait, until an admin lets them leave the region.
+    fs::create_dir_all(&eu)?;
+    app.expect(&format!("backup store add {} --region eu --pitr-days 0 --no-check", eu.display()), 0, &[])?;
     app.expect("tenant create early --region vn --channel app", 0, &[])?;
     app.sql("early", "CREATE TABLE sent_abroad ()").await?;
+    until("the leader to refuse the records", TIMEOUT, async || {
+        let log = fs::read_to_string(fleet.node(1)?.log())?;
+        Ok(log.contains("region vn has no backup store; add one, or send").then_some(()))
+    })
+    .await?;
+    ensure!(!eu.join("audit/members/vn-1").exists(), "records of vn were stored in eu");
+    app.expect("audit set --clear-region vn", 4, &["not allowed for 1 tenant"])?;
+    app.expect("audit set --clear-region vn --allow-other-region", 0, &[])?;
     arrives(&eu, "sent_abroad").await?;
+    fleet.add_backup_stores(0).await?;
     app.expect("audit set --regional-store us", 2, &["no store us"])?;
 
     // Hide the store's backups, so that its folder looks like a mount point where nothing is mounted. The leader must

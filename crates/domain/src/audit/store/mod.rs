@@ -131,7 +131,7 @@ pub enum Order {
 pub struct Settings {
     /// A backup store that becomes the audit store of its region.
     pub regional_store: Option<Name>,
-    /// A region that goes back to using the fleet's audit store.
+    /// A region whose records go to the fleet's audit store, wherever that is.
     pub clear_region: Option<Name>,
     pub verify_every_ms: Option<u64>,
     /// Accepts the problems that the last verification found.
@@ -197,10 +197,11 @@ impl Order {
                 }
             }
             Order::Forwarded(position) => known.forwarded.advance(&position),
-            Order::UseRegional(store) if state.audit_regions.has_used(&store.url) => {}
             Order::UseRegional(store) => {
-                state.audit_regions.used.push(store);
-                return Change::of(RESOURCE.to_owned());
+                return match regional::record_use(state, at, store) {
+                    true => Change::of(RESOURCE.to_owned()),
+                    false => Change::none(),
+                };
             }
             Order::Copied(report) => return report.apply(state, at),
             Order::Verified(attempt) => {

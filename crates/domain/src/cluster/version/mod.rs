@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 pub use reeve_types::version::*;
 use serde::{Deserialize, Serialize};
 
+use crate::audit::store::regional;
 use crate::group::replication::suspect;
 use crate::ids::NodeId;
 use crate::machine::command::Command;
@@ -81,6 +82,7 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     let had_history = location_history::is_kept(state);
     if (state.cluster.version + 1..=order.to).contains(&RELEASE_0_5) {
         suspect::mark_all(state);
+        regional::confine(state);
     }
     state.cluster.version = order.to;
     if !had_history && location_history::is_kept(state) {

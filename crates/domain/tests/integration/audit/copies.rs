@@ -50,6 +50,12 @@ fn a_copy_is_behind_until_it_has_the_audit_records() {
     assert_eq!(status(&world), (false, false));
     world.say(copied(Coverage::Complete, Some("the original is down")));
     assert_eq!(status(&world), (false, true));
+    let stores = Settings { clear_region: Some(name("vn")), ..Settings::default() };
+    world.say(Command::Checkpoint(checkpoint::Order::Configure {
+        retention_days: None,
+        every_ms: None,
+        stores,
+    }));
     expect(&world, "residency", Outcome::Failed, "audit store far is in region eu");
 }
 
@@ -75,7 +81,7 @@ fn a_copy_replaces_an_audit_store_which_is_forgotten_only_if_the_copy_has_everyt
             let names: Vec<&str> = stores.iter().map(|used| used.name.as_str()).collect();
             assert_eq!(names.join(" "), expected, "{coverage:?}");
         }
-        let of_region = regional::choose(state, &name("vn")).unwrap().unwrap();
+        let of_region = regional::choose(state, &name("vn"), "").unwrap().unwrap();
         for store in [of_region, choose(state, "").unwrap(), choose(state, "vn").unwrap()] {
             assert_eq!(store.name, name("far"), "{coverage:?}");
         }

@@ -4,10 +4,11 @@ use reeve_domain::audit::checkpoint::{self, Lock};
 use reeve_domain::audit::store::verification::{self, Attempt, Problems};
 use reeve_domain::audit::store::{Order, Settings, UsedStore, regional};
 use reeve_domain::backup::{self, store};
-use reeve_domain::cluster::version;
+use reeve_domain::cluster::version::{self, RaiseVersion};
 use reeve_domain::compliance::{self, Outcome};
 use reeve_domain::monitoring::alert::Kind;
-use reeve_domain::{Command, Refusal, Stamp};
+use reeve_domain::values::Name;
+use reeve_domain::{Actor, Command, Refusal, Stamp, Versions};
 
 use crate::backup::fixture::{DAY, HOUR, add_store, assert_refused, cluster, folder_store};
 use crate::compliance::{assert_line, expect};
@@ -25,6 +26,18 @@ fn assign(world: &mut TestCluster, store: &str) -> Result<(), Refusal> {
 fn used(store: &str) -> UsedStore {
     let (name, url) = (name(store), format!("file:///mnt/{store}"));
     UsedStore { name, url }
+}
+
+fn chosen(world: &TestCluster, region: &str) -> Result<Option<Name>, String> {
+    regional::choose(&world.state, &name(region), "").map(|own| own.map(|store| store.name.clone()))
+}
+
+/// A cluster with a store in each region. The fleet's audit store is `eu`.
+fn with_fleet_store_in_eu() -> TestCluster {
+    let mut world = cluster();
+    world.backup(add_store("eu", "eu")).unwrap();
+    world.say(Command::AuditStore(Order::Use(used("eu"))));
+    world
 }
 
 fn verified(problems: &[&str], error: Option<&str>) -> Command {
@@ -56,18 +69,19 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     for (_, command) in commands() {
         assert_eq!(version::since(&command), version::RELEASE_0_3);
     }
-    let mut world = cluster();
-    world.backup(add_store("eu", "eu")).unwrap();
-    world.say(Command::AuditStore(Order::Use(used("eu"))));
+    // Release 0.4 sent every region's records to the fleet's store.
+    let mut world = with_fleet_store_in_eu();
+    world.state.cluster.version = version::RELEASE_0_4;
+    assert_eq!(chosen(&world, "vn"), Ok(None));
     expect(&world, "residency", Outcome::Failed, "audit store eu is in region eu");
 
     world.now += HOUR;
+    let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
+    let raise = Command::RaiseVersion(RaiseVersion { to: version::RELEASE_0_5, known });
+    world.say_as(Actor::Pilot, raise).outcome.unwrap();
     assert_refused(assign(&mut world, "us"), "there is no store us");
     assign(&mut world, "vn").unwrap();
     world.say(Command::AuditStore(Order::UseRegional(used("vn"))));
-    let chosen = |world: &TestCluster, region| {
-        regional::choose(&world.state, &name(region)).map(|own| own.map(|store| store.name.clone()))
-    };
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
@@ -89,6 +103,42 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     assert!(chosen(&world, "vn").is_err());
     world.say(configure(Settings { clear_region: Some(name("vn")), ..Settings::default() }));
     assert_eq!(chosen(&world, "vn"), Ok(None));
+}
+
+#[test]
+fn records_stay_in_their_region_by_default() {
+    let mut world = with_fleet_store_in_eu();
+    assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
+    world.now += HOUR;
+    world.say(Command::AuditStore(Order::UseRegional(used("vn"))));
+    // The tenant is older than its region's assignment, but none of its records has gone to `eu`.
+    expect(&world, "residency", Outcome::Passed, "locations are in allowed regions");
+
+    // The region keeps its store when it gets another, until the first is removed.
+    world.backup(add_store("second", "vn")).unwrap();
+    assert_eq!(chosen(&world, "vn"), Ok(Some(name("vn"))));
+    let remove = store::Remove { name: name("vn"), force: true, holds_registry_backups: false };
+    world.backup(backup::Command::RemoveStore(remove)).unwrap();
+    assert_eq!(chosen(&world, "vn"), Ok(Some(name("second"))));
+    world.say(Command::AuditStore(Order::UseRegional(used("second"))));
+    assert_eq!(regional::present(&world.state).collect::<Vec<_>>(), [(&name("vn"), &used("second"))]);
+}
+
+#[test]
+fn a_region_without_a_store_keeps_its_records_until_an_admin_lets_them_leave() {
+    let mut world = cluster();
+    let (vn, eu) = (name("vn"), name("eu"));
+    let may_store = |world: &TestCluster| regional::check_may_store(&world.state, &name("eu-1"), &vn);
+    assert!(may_store(&world).unwrap_err().contains("region eu has no backup store"));
+    assert_eq!(regional::check_may_store(&world.state, &name("vn-1"), &vn), Ok(()));
+
+    assert_eq!(regional::consequence_of_clearing(&world.state, &vn, ""), None);
+    let leaves = regional::consequence_of_clearing(&world.state, &eu, "").unwrap().description;
+    assert!(leaves.ends_with("store vn in region vn, which is not allowed for 1 tenant"), "{leaves}");
+    world.say(configure(Settings { clear_region: Some(eu), ..Settings::default() })).outcome.unwrap();
+    assert_eq!(may_store(&world), Ok(()));
+    world.backup(add_store("eu", "eu")).unwrap();
+    assert_eq!(chosen(&world, "eu"), Ok(None));
 }
 
 #[test]

@@ -80,12 +80,13 @@ impl CheckpointService for CheckpointHandler {
             let name = (!text.is_empty()).then(|| Name::parse(text)).transpose();
             name.map_err(|error| BadField::new(field, error))
         };
+        let clear_region = name("clear_region", &wire.clear_region)?;
         let order = Order::Configure {
             retention_days: Some(wire.retention_days).filter(|days| *days > 0),
             every_ms: wire.checkpoint_every.as_ref().map(millis),
             stores: audit::store::Settings {
                 regional_store: name("regional_store", &wire.regional_store)?,
-                clear_region: name("clear_region", &wire.clear_region)?,
+                clear_region: clear_region.clone(),
                 verify_every_ms: wire.verify_every.as_ref().map(millis),
                 accept_problems: wire.accept_problems,
             },
@@ -93,7 +94,10 @@ impl CheckpointService for CheckpointHandler {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         order.validate().map_err(|(field, why)| error::field(field, why))?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        let mut found = Vec::new();
+        let setting = &self.ctx.node.audit_log.settings.store;
+        let leaves =
+            clear_region.and_then(|region| regional::consequence_of_clearing(&state, &region, setting));
+        let mut found = Vec::from_iter(leaves);
         if wire.retention_days > 0 {
             let (founded, now) = (history::founded(&self.ctx).await, controllers::now(&state));
             found.extend(audit::retention::shortened(&state, wire.retention_days, founded, now));

@@ -190,7 +190,7 @@ reeve token create --role auditor --name reports
 reeve key recovery --root-key fleet/root.key --out out/recovery.key
 reeve key rotate --root --backups
 reeve backup create one -o json >out/last-backup.json
-has_audited_ddl() { reeve audit search --tenant one --log postgres --action ddl -o json | grep -q 'CREATE TABLE'; }
+has_audited_ddl() { grep -q 'CREATE TABLE' <(reeve audit search --tenant one --log postgres --action ddl -o json); }
 wait_for has_audited_ddl
 wait_for grep -rq . eu-1/agent/history
 reeve audit checkpoint

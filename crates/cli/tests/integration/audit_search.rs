@@ -67,7 +67,10 @@ fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
     Ok(fs::rename(from, to)?)
 }
 
-fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
+async fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
+    // A search is incomplete until every member has reported to the present leader.
+    app.eventually("audit search", |found| found["not_searched"].as_array().is_some_and(Vec::is_empty))
+        .await?;
     for action in ["gap", "audit.gap", "tampering"] {
         app.expect(&format!("audit search --action {action}"), 0, &["No record matches"])?;
     }
@@ -109,7 +112,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
     set_store(&fleet, false)?;
     drop_table(&app, "during_outage").await?;
     finds(&app, "during_outage", true).await?;
-    app.expect("audit search", 0, &["not searched: PostgreSQL's records in store"])?;
+    app.expect("audit search", 10, &["not searched:", "PostgreSQL's records in store"])?;
     let agent = fleet.agent(GROUP)?;
     let hue = app.admin.json("tenant get hue", 0)?;
     let database = hue["id"].as_str().context("no id")?;
@@ -129,7 +132,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
     for table in ["first_table", "during_outage", "without_agent"] {
         finds(&app, table, false).await?;
     }
-    expect_no_gap(&app)?;
+    expect_no_gap(&app).await?;
 
     app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
     finds(&app, "first_table", false).await?;
@@ -192,7 +195,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     let records = Arc::new(Mutex::new(Vec::new()));
     let siem = tokio::spawn(receive_syslog(listener, records.clone()));
     until("`audit search` to warn about the lost host", TIMEOUT, async || {
-        app.expect("audit search --tenant hue", 0, &["has not reported lately"]).map(Some)
+        app.expect("audit search --tenant hue", 10, &["has not reported lately"]).map(Some)
     })
     .await?;
     fleet.restore_host(primary.name())?;
@@ -203,7 +206,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     for table in ["stored_early", "before_failover", "last_on_old_primary", "after_failover", "new_leader"] {
         finds(&app, table, false).await?;
     }
-    expect_no_gap(&app)?;
+    expect_no_gap(&app).await?;
     has_everything(&app, || Ok(records.lock().unwrap().clone())).await?;
 
     let postgres = promoted.postgres();

@@ -5,14 +5,14 @@ use reeve_convert::audit_event::event_from_wire;
 use reeve_domain::audit::store::search::Event;
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, cut, lines, table, to_the_second, wide};
 use crate::session::Session;
 
 /// Search the audit records of the registry and of PostgreSQL
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  reeve audit search --tenant cho-ray --action drop --since 2h\n  reeve audit search --person ann --since 2026-03-01 --until 2026-03-31 --limit 0 -o jsonl\n\nThe newest records come first. Times without an offset are in UTC. A warning names whatever could not be searched."
+    after_help = "Examples:\n  reeve audit search --tenant cho-ray --action drop --since 2h\n  reeve audit search --person ann --since 2026-03-01 --until 2026-03-31 --limit 0 -o jsonl\n\nThe newest records come first. Times without an offset are in UTC. If some records could not be searched, the command names them and exits with 10."
 )]
 pub struct Args {
     /// Words that must all occur in a record, such as a table's name
@@ -70,7 +70,6 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
         found.events.extend(page.events.into_iter().map(event_from_wire));
         for missing in page.not_searched {
             if !found.not_searched.contains(&missing) {
-                session.complain(&format!("warning: not searched: {missing}"));
                 found.not_searched.push(missing);
             }
         }
@@ -84,7 +83,12 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     if !found.next_page_token.is_empty() {
         session.say("older records may match too; raise --limit, or use --limit 0");
     }
-    Ok(())
+    if found.not_searched.is_empty() {
+        return Ok(());
+    }
+    let why = format!("not searched: {}", found.not_searched.join("; "));
+    let fix = "remove the cause, or narrow the search with --tenant or --log registry";
+    Err(Failure::new(Exit::Found, "the result may be incomplete", why).fix(fix))
 }
 
 #[derive(Default, Serialize)]

@@ -69,7 +69,7 @@ async fn the_report_shows_which_checks_pass_and_who_had_access() -> Result<()> {
         app.expect("compliance report hue", 10, &failed)?;
         app.expect("audit checkpoint", 0, &["is missing from the audit store"])?;
         app.expect("compliance report hue", 10, &failed[..1])?;
-        app.expect("audit search --action audit.gap", 0, &["audit-checkpoints"])?;
+        app.expect("audit search --log registry --action audit.gap", 0, &["audit-checkpoints"])?;
         app.eventually("alert ls", |alerts| alerts.to_string().contains("audit-checkpoints")).await?;
 
         let page = folder.path().join("report.html");

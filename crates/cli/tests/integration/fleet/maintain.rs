@@ -78,7 +78,7 @@ async fn maintain_runs_on_the_selected_tenants_and_retries_only_the_failed_tenan
     app.expect_digest("hue", &digest).await?;
     app.expect("schema drift app", 0, &[])?;
     app.expect("maintain check hue", 0, &["intact on vn-1"])?;
-    app.expect("audit search --action maintenance.start", 0, &["maintenance.start"])?;
+    app.expect("audit search --log registry --action maintenance.start", 0, &["maintenance.start"])?;
 
     in_the_console(&app, id).await?;
     limited_token_over_rest(&fleet, id).await?;

@@ -44,13 +44,16 @@ impl World {
         }
         for typed in ["ld7", "ĐẶNG", "dang", "Lan.Dang@clinic.example"] {
             self.admin_sees(
-                &format!("audit search --person {typed} -o json"),
+                &format!("audit search --log registry --person {typed} -o json"),
                 &["api_token.create", "session.sign_in", "actor_email"],
             )?;
         }
         self.expect("audit search --person lam", 3, "no person or principal is named").await?;
         for known in ["ld7 --action drop", "role:backup", "os:root"] {
-            self.admin_sees(&format!("audit search --person {known}"), &["No record matches"])?;
+            self.admin_sees(
+                &format!("audit search --log registry --person {known}"),
+                &["No record matches"],
+            )?;
         }
         let mut browser = self.signed_in_browser().await?;
         for path in ["/access", "/access?show=tokens", "/audit?person=lan&action=api_token"] {
@@ -73,7 +76,7 @@ impl World {
         }
         self.expect("whoami", 5, "SIGN_IN_REQUIRED").await?;
         self.admin_sees(
-            "audit search --person ld7",
+            "audit search --log registry --person ld7",
             &["session.withdraw", "action/session.sign_in; no group"],
         )
     }
@@ -109,7 +112,7 @@ impl World {
             &["reeve token revoke nightly"],
         )?;
         self.admin_sees(&format!("principal edit admin --email {EMAIL}"), &[EMAIL])?;
-        let found = self.admin("audit search --person ld7 --action api_token")?;
+        let found = self.admin("audit search --log registry --person ld7 --action api_token")?;
         let id = super::text(&found["events"][0]["actor"]);
         let revoked = self.admin(&format!("principal revoke {id} --confirm {id}"))?;
         let remaining = &revoked["remaining_access"];

@@ -81,7 +81,10 @@ impl World {
                 Ok((!self.is_signed_in(&mut browser).await?).then_some(()))
             })
             .await?;
-            self.admin_sees("audit search --person vera --action session.withdraw --limit 1", &[why])?;
+            self.admin_sees(
+                "audit search --log registry --person vera --action session.withdraw --limit 1",
+                &[why],
+            )?;
         }
 
         self.provider.set(okta.clone()).await?;

@@ -38,6 +38,14 @@ macro_rules! kinds {
 kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
+    BackupLoss: "backup_loss", "accept-backup-loss", "Backups, replaced databases or restorable times are deleted";
+    AuditLoss: "audit_loss", "accept-audit-loss", "Stored audit records are deleted";
+    LastBackup: "last_backup", "force", "A backup is deleted that may be a tenant's last usable one";
+    StoreInUse: "store_in_use", "force", "Reeve stops using a store that holds backups, WAL or audit records";
+    CopiesRemain: "copies_remain", "keep-copies", "Copies keep the rows of an erased tenant";
+    RowsRemain: "rows_remain", "keep-copies", "An erased tenant's rows stay in a place that Reeve cannot erase with it";
+    ClaimsRemoved: "claims_removed", "remove-claims", "Domains, headers or subjects no longer select their tenant";
+    AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";

@@ -24,7 +24,6 @@ async fn audit_records_stay_in_their_region_and_an_erasure_reaches_copies() -> R
         .await?;
     {
         let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
-        fleet.add_backup_stores(0).await?;
         app.expect("backup policy --every off", 0, &[])?;
         stay_in_their_region(&app, &fleet, &siem).await.context("regions")?;
         a_deleted_segment_is_found(&app, &fleet).await.context("verification")?;
@@ -57,9 +56,21 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
         })
         .await
     };
+    // While only `eu` has a store, the records of `vn` wait, until an admin lets them leave the region.
+    fs::create_dir_all(&eu)?;
+    app.expect(&format!("backup store add {} --region eu --pitr-days 0 --no-check", eu.display()), 0, &[])?;
     app.expect("tenant create early --region vn --channel app", 0, &[])?;
     app.sql("early", "CREATE TABLE sent_abroad ()").await?;
+    until("the leader to refuse the records", TIMEOUT, async || {
+        let log = fs::read_to_string(fleet.node(1)?.log())?;
+        Ok(log.contains("region vn has no backup store; add one, or send").then_some(()))
+    })
+    .await?;
+    ensure!(!eu.join("audit/members/vn-1").exists(), "records of vn were stored in eu");
+    app.expect("audit set --clear-region vn", 4, &["not allowed for 1 tenant"])?;
+    app.expect("audit set --clear-region vn --allow-other-region", 0, &[])?;
     arrives(&eu, "sent_abroad").await?;
+    fleet.add_backup_stores(0).await?;
     app.expect("audit set --regional-store us", 2, &["no store us"])?;
 
     // Hide the store's backups, so that its folder looks like a mount point where nothing is mounted. The leader must
@@ -78,7 +89,7 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     fs::rename(&unmounted, &backups)?;
     arrives(&vn, "first_here").await?;
 
-    app.expect("backup store rm vn", 2, &["audit store of region vn"])?;
+    app.expect("backup store rm vn", 4, &["audit records (--force)"])?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
@@ -152,7 +163,13 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     app.expect("compliance report hue", 10, &["between was exported", "of copy second"])?;
     app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
 
-    let erase = "tenant erase hue --confirm hue --with-copies";
+    // The copy that has gone live stops the command before it erases any other.
+    let refused =
+        app.expect("tenant erase hue --confirm hue --with-copies", 4, &["rows stay in copy successor"])?;
+    ensure!(!refused.contains("these copies keep"), "{refused}");
+    app.expect("tenant erasure between", 3, &[])?;
+
+    let erase = "tenant erase hue --confirm hue --with-copies --keep-copies";
     app.expect("tenant hold second", 0, &[])?;
     app.expect(erase, 4, &["nothing was erased", "second", "legal hold"])?;
     app.expect("tenant unhold second", 0, &[])?;
@@ -168,9 +185,9 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     app.expect(erase, 5, &["nothing was erased", "policy copies"])?;
     app.expect("tenant erasure hue", 3, &[])?;
     app.expect(
-        "tenant erase hue --confirm hue",
+        "tenant erase hue --confirm hue --keep-copies",
         0,
-        &["still hold its rows", "copy second remains", "exports of between"],
+        &["copy second remains", "exports of between"],
     )?;
 
     apply("tenant.delete", "unless { context.approved }")?;

@@ -41,7 +41,7 @@ impl HandlerContext {
             .message
             .as_ref()
             .and_then(|message| fields::of(call.rpc, message))
-            .map(|fields| fields.or_because(&call.reason).accepting(intent.consequences()))
+            .map(|fields| fields.or_because(&call.reason).accepting(&call.accepted))
         else {
             let what = format!(
                 "{} without approval, and this call does not support approvals",

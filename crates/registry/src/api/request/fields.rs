@@ -2,7 +2,7 @@
 //! the approver reads them.
 
 use prost_reflect::{DynamicMessage, SerializeOptions};
-use reeve_domain::consequence::{Accepted, Consequence};
+use reeve_domain::consequence::Accepted;
 use reeve_domain::digest::{self, Hash};
 use reeve_proto::Rpc;
 use serde_json::Value;
@@ -47,8 +47,7 @@ impl Fields {
 
     /// Adds the kinds of the consequences that the caller has accepted. An approval then does not cover a change that
     /// has since gained another kind.
-    pub(crate) fn accepting(mut self, consequences: &[Consequence]) -> Fields {
-        let accepted: Accepted = consequences.iter().map(|one| one.kind).collect();
+    pub(crate) fn accepting(mut self, accepted: &Accepted) -> Fields {
         if !accepted.is_empty() {
             self.hash = digest::of_bytes(&[&self.hash, &[0], accepted.to_string().as_bytes()]);
             let rest = self.shown.strip_prefix('{').unwrap_or(&self.shown);

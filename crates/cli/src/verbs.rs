@@ -50,6 +50,8 @@ const LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Env];
 const NAMED_LIST: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name];
 const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name, Env];
 
+const MOVING: &[Kind] = &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings];
+
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
     verb("status", Reads, BASIC),
@@ -74,9 +76,9 @@ pub const VERBS: &[Verb] = &[
     verb("tenant reclaim", Changes, ITEM).reason(),
     verb("tenant erase", Destroys, ITEM).reason(),
     verb("tenant erasure", Reads, ITEM),
-    verb("tenant move", Changes, ITEM).reason(),
+    verb("tenant move", Changes, ITEM).reason().accepts(MOVING),
     verb("tenant switch", Changes, ITEM).reason(),
-    verb("tenant move-back", Destroys, ITEM).reason(),
+    verb("tenant move-back", Destroys, ITEM).reason().accepts(&[Kind::DataLoss, Kind::Offline, Kind::NoPitr]),
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM),
     verb("tenant export", Changes, ITEM).reason(),
@@ -171,8 +173,12 @@ pub const VERBS: &[Verb] = &[
     verb("group cordon", Changes, ITEM),
     verb("group uncordon", Changes, ITEM),
     verb("group offline", Destroys, ITEM),
-    verb("group upgrade", Changes, BASIC).reason(),
-    verb("group drain", Destroys, BASIC).reason(),
+    verb("group upgrade", Changes, BASIC).reason().accepts(&[
+        Kind::Offline,
+        Kind::NoPitr,
+        Kind::OtherSettings,
+    ]),
+    verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
     verb("group recover", Destroys, LIST).reason(),
     verb("group progress", Reads, BASIC),
     verb("group cancel", Changes, BASIC),

@@ -1,6 +1,7 @@
 //! Converts the facts that an agent reports about an external server.
 
 use reeve_domain::group::external::ExternalServer;
+use reeve_domain::relocation::server_settings::COMPARED;
 
 use super::agent::endpoints_from_wire;
 use super::text::plain;
@@ -20,6 +21,7 @@ pub(super) fn to_wire(from: &ExternalServer) -> v1::ExternalServer {
         provider: from.provider.clone(),
         incarnation: from.incarnation.clone(),
         problem: from.problem.clone(),
+        settings: from.settings.clone().into_iter().collect(),
     }
 }
 
@@ -28,6 +30,9 @@ pub(super) fn to_wire(from: &ExternalServer) -> v1::ExternalServer {
 pub(super) fn from_wire(wire: &v1::ExternalServer) -> Result<ExternalServer, BadField> {
     let cut = |text: &str, chars_max: usize| plain(&text.chars().take(chars_max).collect::<String>());
     let capabilities = wire.capabilities.iter().take(CAPABILITIES_MAX);
+    let settings = COMPARED
+        .into_iter()
+        .filter_map(|(name, _)| Some((name.to_owned(), cut(wire.settings.get(name)?, NAME_CHARS_MAX))));
     Ok(ExternalServer {
         server_ca_pem: String::new(),
         readers: endpoints_from_wire("facts.external.readers", &wire.readers)?,
@@ -36,5 +41,6 @@ pub(super) fn from_wire(wire: &v1::ExternalServer) -> Result<ExternalServer, Bad
         provider: cut(&wire.provider, NAME_CHARS_MAX),
         incarnation: cut(&wire.incarnation, NAME_CHARS_MAX),
         problem: cut(&wire.problem, PROBLEM_CHARS_MAX),
+        settings: settings.collect(),
     })
 }

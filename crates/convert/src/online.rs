@@ -57,6 +57,7 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
                 TRANSACTION_WAIT_MS,
                 "0 to 60 s",
             )?,
+            ..Options::default()
         },
     };
     let is_plain =

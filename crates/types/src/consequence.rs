@@ -40,6 +40,8 @@ kinds! {
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
+    Offline: "offline", "offline", "A tenant cannot write while it is moved";
+    OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
 }
 
 impl Kind {

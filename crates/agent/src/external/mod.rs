@@ -192,6 +192,7 @@ impl External {
             provider: self.server().provider().to_owned(),
             incarnation: seen.incarnation,
             problem: self.problem().unwrap_or_default(),
+            settings: seen.settings.into_iter().collect(),
         }
     }
 

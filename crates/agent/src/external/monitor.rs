@@ -3,10 +3,12 @@
 //! Only a new login shows where the host name points now, and whether the password and the CA still work. So the
 //! monitor replaces its session every few seconds.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_database::backoff::Backoff;
+use reeve_database::online::server_settings;
 use reeve_database::roles::admin_option;
 use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server, shared};
@@ -62,6 +64,8 @@ pub(super) struct Observation {
     pub starts: u32,
     pub major: u32,
     pub ca_pem: Arc<str>,
+    /// The server's values of the settings that a move compares. Empty until they have been read.
+    pub settings: BTreeMap<String, String>,
     /// Whether `problem` is that the account may not alter Reeve's roles.
     pub lacks_admin_option: bool,
     /// When the last check with a new login began.
@@ -253,7 +257,7 @@ impl Monitor {
     }
 
     /// Reads the facts that rarely change: the capabilities, the major version, the names of adopted databases, and the
-    /// server's identity. Fails if the account may not alter Reeve's roles.
+    /// server's identity and settings. Fails if the account may not alter Reeve's roles.
     async fn measure(&mut self) -> Result<(), Error> {
         // A pooled session may still be connected to the server that the host name pointed to before.
         self.server.close_idle_sessions();
@@ -263,6 +267,14 @@ impl Monitor {
         let session = self.session.as_mut().ok_or_else(no_answer)?;
         let (identifier, timeline) = identity(session).await?;
         (self.seen.health.system_identifier, self.seen.health.timeline) = (identifier, timeline);
+        // Only moves need the settings, so the server stays usable without them.
+        match timeout(QUERY_TIMEOUT, server_settings::read(&self.server))
+            .await
+            .unwrap_or_else(|_| Err(no_answer()))
+        {
+            Ok(settings) => self.seen.settings = settings,
+            Err(error) => info!(%error, "cannot read the external server's settings"),
+        }
         let remedy = admin_option::remedy(&self.server).await?;
         self.seen.lacks_admin_option = remedy.is_some();
         if let Some(remedy) = remedy {

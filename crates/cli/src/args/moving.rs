@@ -61,7 +61,7 @@ pub struct MoveArgs {
     /// Refuse writes while copying, instead of pausing them only during the switch
     #[arg(long, conflicts_with_all = ["switch_mode", "transaction_wait"])]
     pub offline: bool,
-    /// If an online move is not possible, fail instead of moving offline
+    /// Never move offline, not even a suspended tenant
     #[arg(long, conflicts_with = "offline")]
     pub online_only: bool,
     /// Allow a target with a newer major version of PostgreSQL

@@ -142,6 +142,9 @@ pub struct Plan {
     /// move the tenant, because the registry applies different checks to a drain.
     #[serde(skip)]
     pub refused: Option<String>,
+    /// The source's agent has found an obstacle, and the move may not be offline.
+    #[serde(skip)]
+    pub needs_offline: bool,
 }
 
 impl From<&v1::MoveStatus> for Plan {

@@ -107,7 +107,37 @@ impl Connection {
         Connection::log_in(socket, login).await
     }
 
+    /// Runs a query in an ordinary session of the admin account, and returns its last row. The session overrides none
+    /// of the server's formats.
+    pub(crate) async fn query_once(server: &Server, sql: &str) -> Result<Vec<String>, Error> {
+        let connector = server.connector();
+        let socket = stream::open(connector).await.map_err(lost)?;
+        let login = Login {
+            user: &connector.account,
+            database: "postgres",
+            application_name: "reeve-query",
+            options: "-c statement_timeout=0 -c idle_session_timeout=0",
+            password: connector.password_of(&connector.account),
+            needs_scram: !server.is_shared(),
+        };
+        let mut connection = Connection::start_up(socket, login, false).await?;
+        let row = connection.query(sql, b'Z').await?;
+        let mut terminate = BytesMut::new();
+        frontend::terminate(&mut terminate);
+        connection.send(&terminate).await?;
+        let values = Input(&row).row()?;
+        Ok(values.into_iter().map(|value| value.unwrap_or_default().to_owned()).collect())
+    }
+
     pub(crate) async fn log_in(socket: Box<dyn Stream>, login: Login<'_>) -> Result<Connection, Error> {
+        Connection::start_up(socket, login, true).await
+    }
+
+    async fn start_up(
+        socket: Box<dyn Stream>,
+        login: Login<'_>,
+        replicates: bool,
+    ) -> Result<Connection, Error> {
         let mut connection = Connection {
             socket,
             buffer: BytesMut::new(),
@@ -116,13 +146,15 @@ impl Connection {
             publications: String::new(),
             confirmed: 0,
         };
-        let parameters = [
+        let mut parameters = vec![
             ("user", login.user),
             ("database", login.database),
-            ("replication", "database"),
             ("application_name", login.application_name),
             ("options", login.options),
         ];
+        if replicates {
+            parameters.push(("replication", "database"));
+        }
         let mut startup = BytesMut::new();
         frontend::startup_message(parameters, &mut startup).map_err(lost)?;
         connection.send(&startup).await?;

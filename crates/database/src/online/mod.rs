@@ -23,6 +23,7 @@ pub mod plan;
 pub mod position;
 pub mod publication;
 mod remainder;
+pub mod server_settings;
 pub mod slot;
 pub mod source;
 mod stream;

@@ -8,7 +8,7 @@ use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
 use crate::audit::detail;
 use crate::backup::mask::copy;
 use crate::backup::wal_archive::{bases, drill};
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -246,13 +246,15 @@ impl Command {
                 Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
+                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.operation.to_string())
             }
             Command::PlanMove(order) =>
                 Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
+                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .checked_as("tenant.plan_move")
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
@@ -278,7 +280,8 @@ impl Command {
                 Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.allows_consequences()))
+                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
+                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.group.to_string())
             }
             Command::AdvanceEvacuation(order) =>

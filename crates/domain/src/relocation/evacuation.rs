@@ -260,7 +260,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 
 /// The tenants that the command names, in the given order. If it names no tenant, returns all of the group's tenants,
 /// sorted by slug.
-fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
+pub(super) fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
     let mut seen = BTreeSet::new();
     let named = order.tenants.iter().filter(|id| seen.insert(*id));
     let mut tenants: Vec<&Tenant> = named.map(|id| state.tenant(id)).collect::<Result<_, _>>()?;
@@ -618,8 +618,7 @@ impl Evacuation {
         if !matches!(self.plan, Plan::Upgrade(_)) || !consequences::are_checked(state) {
             return self.options;
         }
-        let options = self.options.unwrap_or(Options { offline: true, ..Options::default() });
-        Some(Options { allow_major_upgrade: true, ..options })
+        Some(Options { allow_major_upgrade: true, ..Options::or_offline(self.options) })
     }
 
     fn open_operation(

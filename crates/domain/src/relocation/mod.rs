@@ -15,6 +15,7 @@ pub mod move_tenant;
 pub mod newest;
 pub mod online;
 pub mod rebalance;
+pub mod server_settings;
 pub mod survey;
 pub(crate) mod trial;
 pub mod unknown_databases;

@@ -71,7 +71,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     crate::group::integrity::guard::check_source(state, tenant)?;
     let mut task = Move {
         from: tenant.placement.group.clone(),
-        to: choose_target(state, tenant, &order)?,
+        to: choose_target(state, tenant, order.to.as_ref(), Options::or_offline(order.options))?,
         take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
         accept_differences: order.accept_differences,
         online: None,
@@ -254,10 +254,14 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
 /// Chooses a move's target. If `to` names a group, that group is the target. Otherwise `to` names a region, and
 /// defaults to the tenant's current region. Of the suitable groups in that region, those without [`consequences`] come
 /// first, and then those with the fewest tenants.
-pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Result<Name, Refusal> {
+pub(super) fn choose_target(
+    state: &State,
+    tenant: &Tenant,
+    to: Option<&Name>,
+    options: Options,
+) -> Result<Name, Refusal> {
     adoption::check_movable(state, tenant)?;
     check_streams(state, tenant)?;
-    let (to, options) = (order.to.as_ref(), order.options.unwrap_or_default());
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
         return check_move(state, tenant, group, options).map(|()| group.name.clone()).map_err(refuse);
@@ -274,9 +278,9 @@ pub(super) fn choose_target(state: &State, tenant: &Tenant, order: &Start) -> Re
     }
     let others = state.groups.values().filter(|g| g.region == *region && g.name != tenant.placement.group);
     let mut others: Vec<&Group> = others.collect();
-    others.sort_by_key(|group| {
-        let found =
-            consequences::are_checked(state).then(|| consequences::of(state, source, group, options).len());
+    others.sort_by_cached_key(|group| {
+        let found = consequences::are_checked(state)
+            .then(|| consequences::of(state, tenant, source, group, options).len());
         (found, state.databases_in(&group.name) + arrivals(state, &group.name))
     });
     let mut obstacles = Vec::new();
@@ -303,7 +307,8 @@ fn check_streams(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
 fn check_move(state: &State, tenant: &Tenant, target: &Group, options: Options) -> Result<(), String> {
     check_target(state, tenant, target)?;
     let source = state.groups.get(&tenant.placement.group);
-    source.map_or(Ok(()), |source| consequences::check(state, source, target, options))
+    let found = source.map(|source| consequences::of(state, tenant, source, target, options));
+    consequences::check(state, &found.unwrap_or_default(), options)
 }
 
 /// Checks that the tenant fits the target, and that the target's PostgreSQL is not older than the source's.
@@ -348,7 +353,7 @@ impl Workflow for Move {
                 .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
         }
         check_streams(state, tenant)?;
-        let options = self.online.as_ref().map(|online| online.options).unwrap_or_default();
+        let options = Options::or_offline(self.online.as_ref().map(|online| online.options));
         check_move(state, tenant, state.group(&self.to)?, options).map_err(|why| Refusal::field("to", why))
     }
 
@@ -415,7 +420,7 @@ impl Workflow for Move {
         if let Some(closed) = switch::finishing(operation) {
             return switch::confirm(state, closed, &self.from, &self.to);
         }
-        match online.objection() {
+        match online.objection(state, &operation.tenant) {
             _ if !operation.is_running(Goal::PlanMove) => Next::Advance,
             Some(objection) => objection.into(),
             None if online.is_offline() => Next::Replace(self.offline_steps(state)),

@@ -70,7 +70,8 @@ impl Upgrade {
             false => between_own_groups(state, source, target)?,
         };
         if !self.trial_only {
-            consequences::check(state, source, target, Options { allow_major_upgrade: true, ..options })
+            let found = consequences::between(state, source, target);
+            consequences::check(state, &found, Options { allow_major_upgrade: true, ..options })
                 .map_err(refuse)?;
         }
         Ok(checks)

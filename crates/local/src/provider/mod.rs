@@ -309,6 +309,9 @@ fn settings(options: &Options, certificate: &certificate::Files) -> String {
         format!("ssl_key_file = {}", instance::quoted(&certificate.key)),
         format!("fsync = {}", options.dir.is_some()),
         "wal_level = logical".to_owned(),
+        // As on Reeve's own servers, so that a move between them changes no setting.
+        "timezone = 'UTC'".to_owned(),
+        "default_text_search_config = 'pg_catalog.simple'".to_owned(),
         "shared_buffers = 32MB".to_owned(),
         "shared_preload_libraries = pg_stat_statements".to_owned(),
     ];

@@ -504,8 +504,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "ONLINE_NOT_POSSIBLE",
-        "The move was not started, because it cannot be done online. `reeve rebalance`, --online-only and \
-         --switch manual all require an online move.",
+        "The move was not started, because it cannot be done online. An offline move refuses the tenant's \
+         writes for the whole copy, so it needs --offline.",
         "Remove the obstacle that the message names, or move the tenant offline with `reeve tenant move --offline`.",
     ),
     (

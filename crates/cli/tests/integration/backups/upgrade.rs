@@ -116,7 +116,11 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     let lost =
         ["patient has 105 rows, but the backup has 100", "loses every write of hue since", "--confirm hue"];
     app.expect("tenant move-back hue", 2, &lost)?;
-    app.expect("tenant move-back hue --confirm hue", 0, &["going back to vn-1"])?;
+    app.expect(
+        "tenant move-back hue --confirm hue --accept-data-loss --offline",
+        0,
+        &["going back to vn-1"],
+    )?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == GROUP);
     app.expect_digest("hue", &hue).await?;
     app.admit("hue", 1).await?;

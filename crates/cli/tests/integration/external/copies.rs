@@ -77,7 +77,9 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
     let offline = format!("tenant move vinh --to {OWN_GROUP} --offline");
     app.expect(&format!("{offline} --dry-run"), 4, &["does not allow extension tcn"])?;
     external.sql("vinh", "DROP EXTENSION tcn").await?;
-    app.expect(&offline, 0, &[])?;
+    app.expect(&format!("group config set {OWN_GROUP} timezone=Asia/Tokyo"), 0, &[])?;
+    app.expect(&offline, 4, &["would change timezone from 'UTC' to 'Asia/Tokyo'"])?;
+    app.expect(&format!("{offline} --allow-other-settings"), 0, &[])?;
     drop(app);
     external.fleet.shutdown().await
 }
@@ -155,19 +157,27 @@ async fn moves(superuser: bool) -> Result<()> {
     ensure!(!ran.status.success() && output.contains("able to connect"), "{output}");
     write(&app, "hue", "Binh").await?;
 
-    app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
+    // Only the superuser has the privileges for online moves.
+    let flags = if superuser { "" } else { " --offline" };
+    if !superuser {
+        let outage = ["hue: reads and writes would be refused", "logical decoding", "--offline"];
+        app.expect(&format!("tenant move hue --to {OWN_GROUP} --dry-run"), 0, &outage)?;
+        app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 4, &outage)?;
+        app.expect(&format!("group drain {GROUP} --to {OWN_GROUP}"), 4, &outage)?;
+    }
+    app.expect(&format!("tenant move hue --to {OWN_GROUP}{flags}"), 0, &[])?;
     write(&app, "hue", "Chi").await?;
     app.expect_sql("hue", "SELECT count(*) FROM lab.names", "3").await?;
     let roles = format!("SELECT rolname FROM pg_roles WHERE rolname ~ '^{id}'");
     ensure!(external.provider.sql("postgres", &roles).await?.is_empty());
 
-    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    app.expect("tenant move-back hue --confirm hue --accept-data-loss --offline", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;
-    app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
-    app.expect(&format!("tenant move hue --to {GROUP}"), 0, &[])?;
+    app.expect(&format!("tenant move hue --to {OWN_GROUP}{flags}"), 0, &[])?;
+    app.expect(&format!("tenant move hue --to {GROUP}{flags}"), 0, &[])?;
     write(&app, "hue", "Dung").await?;
     ensure!(external.sql("hue", "SELECT count(*) FROM lab.names").await? == "3");
-    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    app.expect("tenant move-back hue --confirm hue --accept-data-loss --offline", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;
     external.expect_foreign_unchanged().await?;
     drop(app);

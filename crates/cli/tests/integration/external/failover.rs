@@ -103,8 +103,8 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     write(&app, "backed-up", "An").await?;
     for command in [
         "backup create backed-up",
-        "tenant move leaves --to eu-1",
-        "tenant move arrives --to ext",
+        "tenant move leaves --to eu-1 --offline",
+        "tenant move arrives --to ext --offline",
         "tenant delete deleted --confirm deleted",
         erase,
         "secret rotate leaked --leaked",
@@ -151,7 +151,7 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     for (slug, repair) in [
         ("backed-up", "restore backed-up --backup latest"),
         ("restored", "restore restored --backup latest"),
-        ("arrives", "tenant move-back arrives"),
+        ("arrives", "tenant move-back arrives --accept-data-loss --offline"),
     ] {
         app.expect(&format!("{repair} --confirm {slug}"), 0, &[])?;
         expect_names(&app, slug, "An").await?;
@@ -162,14 +162,14 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     app.expect("restore discard restored --confirm restored", 0, &["was not on the server"])?;
     app.expect("tenant delete undone --confirm undone", 8, &["UNLISTED_DATABASE", &replaced])?;
     app.expect("tenant move undone --to eu-1 --dry-run", 4, &["lost the last restore"])?;
-    app.expect("tenant move undone --to eu-1", 8, &["RESTORE_LOST"])?;
+    app.expect("tenant move undone --to eu-1", 4, &["cannot be online", "--offline"])?;
     app.expect("tenant move undone --to eu-1 --offline", 8, &["RESTORE_LOST"])?;
     is_reported("undone", "RESTORE_LOST", true).await?;
     app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
     is_reported("undone", "RESTORE_LOST", false).await?;
     replica.ask("postgres", &format!("DROP DATABASE {replaced}")).await?;
     app.eventually("isolation report", |report| !report.to_string().contains("replaced database")).await?;
-    app.expect("tenant move leaves --to ext", 0, &[])?;
+    app.expect("tenant move leaves --to ext --offline", 0, &[])?;
     expect_names(&app, "leaves", "An").await?;
     drop(app);
     fleet.shutdown().await

@@ -1,4 +1,4 @@
-//! Tests the operator's commands for online moves: dry runs, the fallback to an offline move, and the choice of when
+//! Tests the operator's commands for online moves: dry runs, consequences, and the choice of when
 //! the tenant switches to the target.
 
 use std::time::Duration;
@@ -23,6 +23,7 @@ async fn a_drain_moves_each_tenant_as_the_dry_run_predicted() -> Result<()> {
     bad_flags_are_refused(&app).context("flags")?;
     dry_runs(&app).await.context("dry runs")?;
     limits_prevent_an_offline_move(&app).await.context("limits")?;
+    other_settings_need_a_flag(&app).context("settings")?;
     drain(&app).await.context("drain")?;
     drop(app);
     fleet.shutdown().await
@@ -65,17 +66,18 @@ fn bad_flags_are_refused(app: &Hospitals<'_>) -> Result<()> {
 async fn dry_runs(app: &Hospitals<'_>) -> Result<()> {
     let online = ["from vn-1 to eu-1", "an online move pauses it for about", "follow changes"];
     app.expect("tenant move hue --to eu --dry-run", 0, &online)?;
-    let offline = ["an offline move refuses its writes for about", "freeze writes"];
+    let offline =
+        ["an offline move refuses its writes for about", "freeze writes", "(accepted by --offline)"];
     app.expect("tenant move hue --to eu --offline --dry-run", 0, &offline)?;
-    app.expect("tenant move vinh --to eu --dry-run", 0, &[offline[0], offline[1], OBSTACLE])?;
+    app.expect("tenant move vinh --to eu --dry-run", 4, &["needs --offline", OBSTACLE])?;
 
-    let report = app.admin.json("group drain vn-1 --to eu --dry-run", 0)?;
+    let report = app.admin.json("group drain vn-1 --to eu --dry-run", 4)?;
     let (hue, vinh) = (&report["tenants"][0], &report["tenants"][1]);
     ensure!(hue["online"] == true && hue["expected_pause_ms"].is_u64(), "{report}");
     ensure!(vinh["online"] == false && vinh["obstacles"].to_string().contains(OBSTACLE), "{report}");
     until("both agents' reports", TIMEOUT, async || {
-        let shown = ["online, pause about", OBSTACLE];
-        app.expect("group upgrade vn-1 --to eu-1 --dry-run", 0, &shown).map(Some)
+        let shown = ["online, pause about", "vinh: it needs --offline", OBSTACLE];
+        app.expect("group upgrade vn-1 --to eu-1 --dry-run", 4, &shown).map(Some)
     })
     .await?;
     expect_group(app, "hue", SOURCE)?;
@@ -94,16 +96,37 @@ async fn limits_prevent_an_offline_move(app: &Hospitals<'_>) -> Result<()> {
     let manual = "tenant move vinh --to eu --switch manual";
     app.expect(&format!("{manual} --dry-run"), 4, &["needs an online move"])?;
     app.expect(manual, 8, &[OBSTACLE])?;
+    app.expect("tenant move vinh --to eu", 8, &["ONLINE_NOT_POSSIBLE", "needs --offline", OBSTACLE])?;
     expect_group(app, "vinh", SOURCE)
+}
+
+fn other_settings_need_a_flag(app: &Hospitals<'_>) -> Result<()> {
+    app.expect("group config set eu-1 default_text_search_config=pg_catalog.german", 0, &[])?;
+    let change = "hue: group eu-1 would change default_text_search_config";
+    app.expect("tenant move hue --to eu --dry-run", 0, &[change, "(needs --allow-other-settings)"])?;
+    app.expect("tenant move hue --to eu", 4, &[change, "CONSEQUENCES_NOT_ACCEPTED"])?;
+    for command in ["group drain vn-1 --to eu", "group upgrade vn-1 --to eu-1"] {
+        app.expect(command, 4, &["hue, vinh: group eu-1 would change", "--allow-other-settings"])?;
+    }
+    expect_group(app, "hue", SOURCE)
 }
 
 async fn drain(app: &Hospitals<'_>) -> Result<()> {
     let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
-    let report = app.admin.json("group drain vn-1 --to eu --timeout 120s", 0)?;
-    let (online, offline) = (&report["tenants"][0], &report["tenants"][1]);
+    let command = "group drain vn-1 --to eu --allow-other-settings --timeout 120s";
+    let report = app.admin.json(command, 8)?;
+    let (online, stays) = (&report["tenants"][0], &report["tenants"][1]);
     ensure!(online["moved"] == true && online["online"] == true && online["paused_ms"].is_u64(), "{report}");
-    ensure!(offline["moved"] == true && offline["online"] == false, "{report}");
+    ensure!(stays["moved"] == false && stays["error"].to_string().contains("needs --offline"), "{report}");
     app.expect("group progress vn-1", 0, &["online, paused", OBSTACLE])?;
+    expect_group(app, "vinh", SOURCE)?;
+
+    // A suspended tenant has no outage to accept.
+    app.expect("tenant suspend vinh --reason test", 0, &[])?;
+    let report = app.admin.json(command, 0)?;
+    app.expect("tenant resume vinh", 0, &[])?;
+    let offline = &report["tenants"][0];
+    ensure!(offline["moved"] == true && offline["online"] == false, "{report}");
     let fallback = offline["operation"].as_str().context("no operation")?;
     app.expect(&format!("op get {fallback}"), 0, &["why offline", OBSTACLE, "freeze writes"])?;
     for (slug, digest) in [("hue", hue), ("vinh", vinh)] {
@@ -138,7 +161,9 @@ async fn manual_switch_and_back(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("hue", &at_switch).await?;
 
     app.admit("hue", 3).await?;
-    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    let back = "tenant move-back hue --confirm hue";
+    app.expect(back, 4, &["every write since", "(--accept-data-loss)", "(--offline)"])?;
+    app.expect(&format!("{back} --accept-data-loss --offline"), 0, &[])?;
     expect_group(app, "hue", SOURCE)?;
     app.expect_digest("hue", &at_switch).await
 }

@@ -27,7 +27,8 @@ async fn an_outbox_stream_delivers_every_committed_event_through_ten_moves() -> 
     let (app, writer) = (&outbox.app, Writer::start(&outbox.app));
     for number in 0..10 {
         let to = [external::OWN_GROUP, external::GROUP][number % 2];
-        let flags = if number % 3 == 2 { " --offline" } else { "" };
+        // The account may not set `session_replication_role`, so a move to the external group cannot be online.
+        let flags = if number % 3 == 2 || to == external::GROUP { " --offline" } else { "" };
         writer.commits_more().await?;
         let started = start_move(app, &format!("hue --to {to}{flags}")).await?;
         let warnings = done(app, &started.id).await?;

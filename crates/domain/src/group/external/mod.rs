@@ -44,6 +44,9 @@ pub struct ExternalServer {
     pub incarnation: String,
     /// Why the agent cannot use the server. Empty while the server is usable.
     pub problem: String,
+    /// The server's values of the settings that a move compares. Empty before cluster version 13.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// The state of an external group, in addition to its [`Group`]. Every change to this value also updates

@@ -458,6 +458,7 @@ impl Command {
                     .since_if(RELEASE_0_2, facts.encryption.is_some() || facts.software.is_some())
                     .since_if(RELEASE_0_2, facts.config.iter().any(|status| status.needs_version_10()))
                     .since_if(RELEASE_0_3, facts.external.is_some())
+                    .since_if(RELEASE_0_5, facts.external.iter().any(|server| !server.settings.is_empty()))
                     .detail(move || if facts.postgres_up { "up" } else { "down" }.to_owned())
             }
             Command::ReportFindings(order) =>

@@ -2,7 +2,7 @@
 //! and uses the same state.
 //!
 //! ```text
-//! source: plan_move ─(an obstacle)─► the steps of an offline move
+//! source: plan_move ─(an obstacle)─► the steps of an offline move, if that is allowed
 //! target:   └─► roles, an empty database, HBA rules, checks
 //! source:         └─► publish_changes ─► take_backup            follow_changes ─┐   the pause begins
 //! target:                                  └─► load ─► admit_changes ─┘         └─► finish_copy
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use self::plan::Plan;
 use self::switch::{Closed, Hold};
 use crate::backup::take::Take;
+use crate::consequence::Kind;
 use crate::ids::{OperationId, Stamp};
 use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::refusal::Refusal;
@@ -40,7 +41,7 @@ pub struct Options {
     pub switch_mode: SwitchMode,
     /// `None`: [`TRANSACTION_WAIT_MS`].
     pub transaction_wait_ms: Option<u64>,
-    /// Fail instead of falling back to an offline move.
+    /// Never move offline, not even a suspended tenant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub online_only: bool,
     /// The target may run a newer major version of PostgreSQL.
@@ -49,6 +50,12 @@ pub struct Options {
     /// The target may lack the point-in-time recovery that the source has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_no_pitr: bool,
+    /// The target may have other values of the settings that change what SQL means.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_other_settings: bool,
+    /// The move may be offline if it cannot be online. Before cluster version 13, every move may.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_offline: bool,
 }
 
 /// When the switch may begin. In every mode, the copy must first have caught up with the source.
@@ -134,8 +141,28 @@ pub struct Comparison {
 }
 
 impl Options {
-    pub(crate) fn allows_consequences(&self) -> bool {
+    /// The options of a command. A command without options asks for an offline move.
+    pub(super) fn or_offline(options: Option<Options>) -> Options {
+        options.unwrap_or(Options { offline: true, ..Options::default() })
+    }
+
+    /// Whether the move may have a consequence of this kind.
+    pub fn allows(&self, kind: Kind) -> bool {
+        let kinds = [
+            (Kind::MajorUpgrade, self.allow_major_upgrade),
+            (Kind::NoPitr, self.allow_no_pitr),
+            (Kind::OtherSettings, self.allow_other_settings),
+            (Kind::Offline, self.offline || self.allow_offline),
+        ];
+        kinds.contains(&(kind, true))
+    }
+
+    pub(crate) fn needs_release_0_4(&self) -> bool {
         self.allow_major_upgrade || self.allow_no_pitr
+    }
+
+    pub(crate) fn needs_release_0_5(&self) -> bool {
+        self.allow_other_settings || self.allow_offline
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {

@@ -13,13 +13,13 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::move_tenant;
+use crate::relocation::{consequences, move_tenant};
 use crate::stream::cdc::readiness;
 use crate::values::Name;
 
 /// The failure code of a move whose expected pause exceeds its limit.
 pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
-/// The failure code of a move that cannot be online, but was requested as online-only or with a manual switch.
+/// The failure code of a move that cannot be online, and may not be offline.
 pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
 /// The part of an offline move's pause that does not depend on the database's size.
 const FIXED_PAUSE_MS: u64 = 5_000;
@@ -125,7 +125,7 @@ pub(crate) fn begin(
     if !options.offline && !obstacles.is_empty() {
         online.plan = Some(Plan { obstacles, ..Plan::default() });
     }
-    match online.objection() {
+    match online.objection(state, &order.tenant) {
         Some(objection) => Err(Refusal::field(objection.field, objection.why)),
         None => Ok(online),
     }
@@ -140,7 +140,8 @@ pub(crate) fn start(
 ) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     let from = tenant.placement.group.clone();
-    let to = move_tenant::choose_target(state, tenant, &order)?;
+    let to =
+        move_tenant::choose_target(state, tenant, order.to.as_ref(), Options::or_offline(order.options))?;
     let online = begin(state, &order, order.options.unwrap_or_default(), &from, &to)?;
     let new = NewTask {
         id: order.operation,
@@ -177,9 +178,8 @@ impl Online {
         Ok(())
     }
 
-    /// Why this move is not possible with the requested options. `None` if it is possible. An offline pause of unknown
-    /// length counts as exceeding any `max_pause_ms`.
-    pub(crate) fn objection(&self) -> Option<Objection> {
+    /// Why this move is not possible with the requested options. `None` if it is possible.
+    pub(crate) fn objection(&self, state: &State, tenant: &TenantId) -> Option<Objection> {
         let obstacles = self.plan.as_ref().map(|plan| plan.obstacles.join("; "));
         let because = match obstacles.filter(|text| !text.is_empty()) {
             Some(text) => format!(". It cannot be online: {text}"),
@@ -200,6 +200,20 @@ impl Online {
                 why: format!("the move may only be online{because}"),
             });
         }
+        let is_unaccepted = self.is_offline()
+            && !(self.options.offline || self.options.allow_offline)
+            && state.tenant(tenant).is_ok_and(|tenant| consequences::asks_before_outage(state, tenant));
+        self.excessive_pause(&because).or_else(|| {
+            is_unaccepted.then(|| Objection {
+                code: ONLINE_NOT_POSSIBLE,
+                field: "options.offline",
+                why: format!("the move needs --offline, which refuses writes for the whole copy{because}"),
+            })
+        })
+    }
+
+    /// An offline pause of unknown length counts as exceeding any `max_pause_ms`.
+    fn excessive_pause(&self, because: &str) -> Option<Objection> {
         let limit = self.options.max_pause_ms?;
         let (kind, expected) = match self.is_offline() {
             true => ("offline", self.offline_pause_ms),
@@ -246,7 +260,7 @@ impl Workflow for PlanMove {
     }
 
     /// Planning fails if the move itself would not be possible with the requested options.
-    fn next(&self, _state: &State, _operation: &Operation) -> Next {
-        self.online.objection().map_or(Next::Advance, Next::from)
+    fn next(&self, state: &State, operation: &Operation) -> Next {
+        self.online.objection(state, &operation.tenant).map_or(Next::Advance, Next::from)
     }
 }

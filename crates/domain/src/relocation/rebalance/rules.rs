@@ -10,8 +10,8 @@ use crate::group::integrity::guard;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::{self, CANCELLED, Goal, Kind, Operation, PREEMPTED};
 use crate::machine::state::State;
-use crate::relocation::online::{Options, plan};
-use crate::relocation::{consequences, move_tenant};
+use crate::relocation::online::plan;
+use crate::relocation::{consequences, move_tenant, server_settings};
 use crate::stream::cdc::handover;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
@@ -60,7 +60,8 @@ impl<'a> Rules<'a> {
             return Err(format!("tenant {} is left out", tenant.slug));
         }
         store::require(self.state, tenant).map_err(|refusal| refusal.to_string())?;
-        move_tenant::check_target(self.state, tenant, to)
+        move_tenant::check_target(self.state, tenant, to)?;
+        server_settings::changes(self.state, tenant, from, to).map_or(Ok(()), Err)
     }
 
     fn tenant_obstacle(&self, tenant: &Tenant) -> Option<String> {
@@ -113,8 +114,11 @@ fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let (source, target) = (&from.name, &to.name);
     let has_standby = |group: &Group| group.servers(state).count() > 1;
     // No operator has chosen this target, so the move must have no consequence that needs a choice.
-    if let Some(consequence) = consequences::of(state, from, to, Options::default()).into_iter().next() {
+    if let Some(consequence) = consequences::between(state, from, to).into_iter().next() {
         return Some(consequence.description);
+    }
+    if let Some(why) = server_settings::unknown(state, from, to) {
+        return Some(why);
     }
     if has_standby(from) && !has_standby(to) {
         return Some(format!("group {source} has a standby, and group {target} has none"));

@@ -1,41 +1,60 @@
-//! Tests that no move changes the major version or gives up point-in-time recovery, unless the operator allows it.
+//! Tests that a move has no consequence, such as an outage or another time zone, unless the operator allows it.
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::cluster::version::RELEASE_0_3;
+use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
+use reeve_domain::consequence::Consequence;
 use reeve_domain::group::ReportMember;
 use reeve_domain::group::updates::software::Software;
-use reeve_domain::machine::operation::Status;
+use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult};
 use reeve_domain::relocation::evacuation::{self, Plan};
-use reeve_domain::relocation::move_tenant;
-use reeve_domain::relocation::online::{self, Options};
+use reeve_domain::relocation::online::{self, Options, plan};
 use reeve_domain::relocation::upgrade::Upgrade;
+use reeve_domain::relocation::{consequences, move_tenant, server_settings};
+use reeve_domain::tenant::database_settings;
 use reeve_domain::{Command, OperationId, Refusal};
 
 use super::evacuation::{finish, start};
 use super::online::order;
-use crate::backup::fixture::{announce, assert_refused};
+use crate::backup::fixture::{announce, assert_refused, cluster, tenant};
 use crate::backup::wal_archive::archiving;
-use crate::fixture::{TestCluster, name};
+use crate::fixture::config::configure;
+use crate::fixture::{TestCluster, external, name};
+use crate::stream::cdc::announce_steps;
 
 fn offline(allow_major_upgrade: bool, allow_no_pitr: bool) -> Options {
     Options { offline: true, allow_major_upgrade, allow_no_pitr, ..Options::default() }
 }
 
 fn evacuate(plan: Plan, options: Options) -> Backup {
-    Backup::Evacuate(evacuation::Start {
+    Backup::Evacuate(evacuation_order(plan, options))
+}
+
+fn evacuation_order(plan: Plan, options: Options) -> evacuation::Start {
+    evacuation::Start {
         group: name("vn-1"),
         plan,
         accept_differences: Accept::Nothing,
         tenants: Vec::new(),
         options: Some(options),
         measured_bytes: Default::default(),
-    })
+    }
 }
 
-pub fn golden_commands() -> [(&'static str, Command); 3] {
+pub fn golden_commands() -> [(&'static str, Command); 7] {
     let moving = order(OperationId::from_random(2), offline(true, true));
+    let newer = Options { allow_other_settings: true, allow_offline: true, ..Options::default() };
+    let falling_back = order(OperationId::from_random(2), newer);
+    let mut facts = external::facts();
+    external::server(&mut facts).settings.insert("timezone".to_owned(), "UTC".to_owned());
     [
+        ("Backup.Move.allow_offline", Command::Backup(Backup::Move(falling_back.clone()))),
+        ("Backup.PlanMove.allow_offline", Command::Backup(Backup::PlanMove(falling_back))),
+        ("Backup.Evacuate.allow_offline", Command::Backup(evacuate(Plan::Drain { to: None }, newer))),
+        (
+            "ReportMember.external_settings",
+            Command::ReportMember(ReportMember { agent: name("rds-1"), facts }),
+        ),
         ("Backup.Move.allow", Command::Backup(Backup::Move(moving.clone()))),
         ("Backup.PlanMove.allow", Command::Backup(Backup::PlanMove(moving))),
         ("Backup.Evacuate.allow", Command::Backup(evacuate(Plan::Drain { to: None }, offline(true, true)))),
@@ -112,4 +131,135 @@ fn a_cluster_with_nodes_of_release_0_3_decides_as_they_do() {
     world.state.cluster.version = RELEASE_0_3;
     assert_refused(start_move(&mut world, "vn-2", offline(true, false)), "needs cluster version 12");
     start_move(&mut world, "vn-2", offline(false, false)).unwrap();
+}
+
+fn lines(found: Vec<Consequence>) -> Vec<String> {
+    found.iter().map(|one| format!("{} {}", one.kind.name(), one.description)).collect()
+}
+
+/// The consequences of moving cho-ray.
+fn of_move(world: &TestCluster, to: &str, options: Options) -> Vec<String> {
+    let order = move_tenant::Start { to: Some(name(to)), ..order(OperationId::from_random(2), options) };
+    lines(consequences::of_move(&world.state, &order))
+}
+
+fn kinds(found: Vec<Consequence>) -> Vec<&'static str> {
+    found.iter().map(|one| one.kind.name()).collect()
+}
+
+fn suspend(world: &mut TestCluster) {
+    world.say(Command::SuspendTenant { tenant: tenant(1), etag: String::new() }).outcome.unwrap();
+}
+
+#[test]
+fn a_drain_lists_each_consequence_once_with_its_tenants_and_a_trial_has_none() {
+    let world = with_target("18.1", "no pgBackRest");
+    let of = |plan| consequences::of_evacuation(&world.state, &evacuation_order(plan, Options::default()));
+    let drain = of(Plan::Drain { to: None });
+    assert!(drain.iter().all(|one| one.description.starts_with("bach-mai, cho-ray: ")), "{drain:?}");
+    assert_eq!(kinds(drain), ["no_pitr", "major_upgrade"]);
+    let upgrade = |trial_only| Plan::Upgrade(Upgrade { to: name("vn-2"), wave_size: 4, trial_only });
+    assert_eq!(kinds(of(upgrade(false))), ["no_pitr"]);
+    assert!(of(upgrade(true)).is_empty());
+}
+
+#[test]
+fn a_known_obstacle_is_a_consequence_unless_another_group_has_none_or_the_tenant_is_suspended() {
+    let mut world = archiving();
+    assert!(of_move(&world, "vn-2", Options::default()).is_empty());
+    // This report names no capability, as an agent without online moves would.
+    world.up("vn-2", true);
+    let found = of_move(&world, "vn", Options::default());
+    assert!(
+        found.len() == 1 && found[0].starts_with("offline cho-ray: writes would be refused"),
+        "{found:?}"
+    );
+    assert!(found[0].contains("agent vn-2"), "{found:?}");
+
+    world.enrol("vn-3", "vn");
+    world.up("vn-3", true);
+    announce(&mut world, "vn-3");
+    assert!(of_move(&world, "vn", Options { allow_offline: true, ..Options::default() }).is_empty());
+    suspend(&mut world);
+    assert!(of_move(&world, "vn-2", Options::default()).is_empty());
+}
+
+#[test]
+fn an_obstacle_that_the_agent_finds_fails_the_move_unless_the_tenant_is_suspended_or_nodes_are_older() {
+    type Change = fn(&mut TestCluster);
+    let cases: [(Change, Status); 3] = [
+        (|_| {}, Status::Undone),
+        (suspend, Status::Done),
+        (|world| world.state.cluster.version = RELEASE_0_4, Status::Done),
+    ];
+    for (change, expected) in cases {
+        let mut world = archiving();
+        change(&mut world);
+        let id = start_move(&mut world, "vn-2", Options::default()).unwrap();
+        let plan = plan::Plan { obstacles: vec!["no free slot".to_owned()], ..plan::Plan::default() };
+        let report = world.step_report(&id, Outcome::Done).unwrap();
+        world.say_report(Report { result: Some(StepResult::MovePlanned(plan)), ..report }).outcome.unwrap();
+        assert_eq!(world.finish(&id), expected);
+        let ended = world.op(&id);
+        assert_eq!(ended.step(Goal::FreezeWrites).is_some(), expected == Status::Done);
+        assert_eq!(ended.detail.contains("needs --offline"), expected == Status::Undone);
+    }
+}
+
+#[test]
+fn a_setting_that_would_change_for_the_tenant_is_a_consequence() {
+    let mut world = archiving();
+    let spellings = "timezone=Etc/UTC datestyle=iso,mdy lc_monetary=C.UTF-8 work_mem=8MB";
+    world.say(configure("vn-2", spellings)).outcome.unwrap();
+    assert!(of_move(&world, "vn-2", Options::default()).is_empty());
+
+    world.say(configure("vn-1", "timezone=Asia/Ho_Chi_Minh")).outcome.unwrap();
+    let changed =
+        "other_settings cho-ray: group vn-2 would change timezone from 'Asia/Ho_Chi_Minh' to 'Etc/UTC'";
+    assert_eq!(of_move(&world, "vn-2", Options::default()), [changed]);
+    assert_refused(start_move(&mut world, "vn-2", Options::default()), "--allow-other-settings");
+
+    let before = world.state.clone();
+    start_move(&mut world, "vn-2", Options { allow_other_settings: true, ..Options::default() }).unwrap();
+
+    world.state = before;
+    announce_steps(&mut world, &[database_settings::CAPABILITY]);
+    world
+        .state
+        .database_settings
+        .insert(tenant(1), [("timezone".to_owned(), "Asia/Tokyo".to_owned())].into());
+    assert!(of_move(&world, "vn-2", Options::default()).is_empty());
+    start_move(&mut world, "vn-2", Options::default()).unwrap();
+}
+
+#[test]
+fn an_external_servers_settings_are_compared_and_unknown_ones_are_a_consequence() {
+    let mut world = cluster();
+    world.add_external("rds-1", "rds", "vn");
+    announce(&mut world, "rds-1");
+    suspend(&mut world);
+    let found = of_move(&world, "rds", Options::default());
+    assert!(found.len() == 1 && found[0].contains("group rds has not reported"), "{found:?}");
+    for (zone, expected) in [("UTC", 0), ("Europe/Berlin", 1)] {
+        let agent = name("rds-1");
+        let mut facts = world.state.groups[&name("rds")].members[0].facts.clone();
+        let settings = &mut external::server(&mut facts).settings;
+        settings.extend(server_settings::COMPARED.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        settings.insert("timezone".to_owned(), zone.to_owned());
+        world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+        let found = of_move(&world, "rds", Options::default());
+        assert!(found.len() == expected && found.iter().all(|one| one.contains(zone)), "{found:?}");
+    }
+}
+
+#[test]
+fn a_move_back_loses_writes_and_is_an_outage_unless_the_tenant_is_suspended() {
+    let mut world = archiving();
+    let of = |world: &TestCluster| kinds(consequences::of_move_back(&world.state, &tenant(1)));
+    assert!(of(&world).is_empty());
+    let moving = start_move(&mut world, "vn-2", Options::default()).unwrap();
+    assert_eq!(world.finish(&moving), Status::Done);
+    assert_eq!(of(&world), ["data_loss", "offline"]);
+    suspend(&mut world);
+    assert_eq!(of(&world), ["data_loss"]);
 }

@@ -39,6 +39,8 @@ const AUTOMATIC: Options = Options {
     online_only: false,
     allow_major_upgrade: false,
     allow_no_pitr: false,
+    allow_other_settings: false,
+    allow_offline: false,
 };
 const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC };
 pub const EVERY_OPTION: Options =
@@ -298,7 +300,9 @@ fn if_the_registry_knows_of_an_obstacle_the_move_runs_offline_or_is_refused() {
         let mut world = archiving();
         cause(&mut world);
         assert_refused(start(&mut world, Options { allow_no_pitr: true, ..MANUAL }), obstacle);
-        let limit = |ms| Options { max_pause_ms: Some(ms), allow_no_pitr: true, ..AUTOMATIC };
+        let unaccepted = Options { allow_no_pitr: true, ..AUTOMATIC };
+        assert_refused(start(&mut world, unaccepted), "the move needs --offline");
+        let limit = |ms| Options { max_pause_ms: Some(ms), allow_offline: true, ..unaccepted };
         assert_refused(start(&mut world, limit(1_500)), "about 25 s, and the limit is 1.5 s");
         let id = start(&mut world, limit(25_000)).unwrap();
         let plan = online::of(world.op(&id)).unwrap().plan.clone().unwrap();
@@ -331,7 +335,8 @@ fn the_plan_decides_whether_a_move_runs_online_runs_offline_or_fails() {
         (online_only, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
         (limit, false, 900, Ok(Goal::FollowChanges)),
         (limit, false, 1_100, Err(plan::PAUSE_TOO_LONG)),
-        (AUTOMATIC, true, 0, Ok(Goal::FreezeWrites)),
+        (AUTOMATIC, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
+        (Options { allow_offline: true, ..AUTOMATIC }, true, 0, Ok(Goal::FreezeWrites)),
         (limit, true, 0, Err(plan::PAUSE_TOO_LONG)),
         (MANUAL, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
     ] {

@@ -44,19 +44,12 @@ impl Change for Move {
             ("manual".to_owned(), visit.t("Keep the copy current until I switch")),
             ("offline".to_owned(), visit.t("Move offline")),
         ];
-        let consequences = vec![
-            ("neither".to_owned(), visit.t("Keep the major version and point-in-time recovery")),
-            ("upgrade".to_owned(), visit.t("Allow a newer major version of PostgreSQL")),
-            ("no-pitr".to_owned(), visit.t("Allow the loss of point-in-time recovery")),
-            ("both".to_owned(), visit.t("Allow both")),
-        ];
         Ok(Dialog {
             fields: vec![
                 Field::select("to", visit.t("New group"), visit.field("to"), choices)
                     .required()
                     .with_hint(hint),
                 Field::select("mode", visit.t("Mode"), visit.field("mode"), modes),
-                Field::select("allow", visit.t("Consequences"), visit.field("allow"), consequences),
             ],
             name_to_type: Some(tenant.slug.clone()),
             ..about(&tenant, title, format!("{online} {offline}"), visit.t("Move"))
@@ -75,11 +68,6 @@ impl Change for Move {
             }
         };
         let offline = visit.field("mode") == "offline";
-        let allow_major_upgrade = ["upgrade", "both"].contains(&visit.field("allow"));
-        let allow_no_pitr = ["no-pitr", "both"].contains(&visit.field("allow"));
-        let mut flags = flags.to_vec();
-        flags.extend(allow_major_upgrade.then_some("--allow-major-upgrade"));
-        flags.extend(allow_no_pitr.then_some("--allow-no-pitr"));
         let request = v1::MoveTenantRequest {
             request_id: attempt.request_id,
             tenant: attempt.subject,
@@ -88,8 +76,6 @@ impl Change for Move {
             options: (!flags.is_empty()).then(|| v1::MoveOptions {
                 offline,
                 online_only: visit.field("mode") == "online",
-                allow_major_upgrade,
-                allow_no_pitr,
                 switch_mode: switch_mode.into(),
                 ..Default::default()
             }),
@@ -100,19 +86,17 @@ impl Change for Move {
             .await?
             .into_inner();
         let words = ["tenant", "move", visit.target(), "--to", &response.to_group];
-        let command = arguments(&[&words[..], &flags[..]].concat(), &[]);
+        // A move that cannot be online gets `--offline` from its consequence, and that flag excludes `--switch`.
+        let flags: &[&str] = if response.obstacles.is_empty() { flags } else { &[] };
+        let command = arguments(&[&words[..], flags].concat(), &[]);
         let route = text(format!("{} → {}", response.from_group, response.to_group));
         let mode = match offline || !response.obstacles.is_empty() {
             true => lines([text(visit.t("offline")), lines(response.obstacles.iter().map(message))]),
             false => muted(visit.t("The console did not check whether the database can move online. To check, run the command with --dry-run.")),
         };
-        let outcome = Outcome::of_operation(visit, command, response.operation)
+        Ok(Outcome::of_operation(visit, command, response.operation)
             .with_fact(visit.t("Group"), route)
-            .with_fact(visit.t("Mode"), mode);
-        Ok(match response.warnings.is_empty() {
-            true => outcome,
-            false => outcome.with_fact(visit.t("Consequences"), lines(response.warnings.iter().map(message))),
-        })
+            .with_fact(visit.t("Mode"), mode))
     }
 }
 

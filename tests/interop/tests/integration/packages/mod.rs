@@ -14,8 +14,8 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{
-    ListCredentialsRequest, MoveTenantRequest, Operation, RegionPolicy, ResumeTenantRequest, Role,
-    RotateCredentialRequest, SuspendTenantRequest,
+    ListCredentialsRequest, MoveOptions, MoveTenantRequest, Operation, RegionPolicy, ResumeTenantRequest,
+    Role, RotateCredentialRequest, SuspendTenantRequest,
 };
 use reeve_client::{IdentityFiles, request_id};
 use reeve_interop::{ResolveQuery, TestFleet, cases, root};
@@ -96,7 +96,8 @@ async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> 
     step("a lost agent", contract.lost_agent()).await?;
     contract.world.fleet.add_backup_stores(0).await?;
     for tenant in [&contract.tenants[0], &contract.tenants[2]] {
-        contract.move_to_vn(tenant).await?;
+        // The account lacks REPLICATION, so the move cannot be online.
+        contract.move_to_vn(tenant, Some(MoveOptions { offline: true, ..Default::default() })).await?;
     }
     contract.finish().await
 }
@@ -272,7 +273,7 @@ impl Contract {
         self.writes_reach(&tenant, "us-1").await?;
         let mut load = Load::start(&self.drivers, &self.tenants[..2], 100);
         load.advance(10).await?;
-        self.move_to_vn(&tenant).await?;
+        self.move_to_vn(&tenant, None).await?;
         let writes = load.finish().await?;
         let other = writes.iter().find(|write| write.failed() && write.tenant.id != tenant.id);
         ensure!(other.is_none(), "another tenant's write failed during the move: {other:?}");
@@ -280,11 +281,12 @@ impl Contract {
         Ok(())
     }
 
-    async fn move_to_vn(&self, tenant: &Tenant) -> Result<()> {
+    async fn move_to_vn(&self, tenant: &Tenant, options: Option<MoveOptions>) -> Result<()> {
         let request = MoveTenantRequest {
             request_id: request_id(),
             tenant: tenant.id.clone(),
             to: "vn-1".to_owned(),
+            options,
             ..Default::default()
         };
         let response = self.world.fleet.api().backups().move_tenant(request).await?;

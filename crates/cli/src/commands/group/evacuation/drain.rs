@@ -24,7 +24,7 @@ use crate::wait::WaitArgs;
 /// Move all tenants of a group to other groups, one after the other
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3 --max-pause 5s\n\nEach tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run the command again to retry tenants that failed. New tenants are still placed on the group unless it is cordoned."
+    after_help = "Examples:\n  reeve group drain vn-1 --dry-run\n  reeve group drain vn-1 --to vn-3 --max-pause 5s\n\nEach tenant moves online; see `reeve tenant move`. The registry does the work, and continues if this command exits. Run the command again to retry tenants that failed, with --offline if they cannot move online. New tenants are still placed on the group unless it is cordoned."
 )]
 pub struct Drain {
     /// The group's name
@@ -79,7 +79,7 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
     };
     let response = session.api()?.backups().drain_group(session.ask(request)).await;
     let mut drain = response.map_err(refused(not_done))?.into_inner().evacuation.unwrap_or_default();
-    let planner = Planner::new(session, args.options);
+    let planner = Planner::for_evacuation(session, args.options);
     let (mut plans, mut moves) = (BTreeMap::new(), BTreeMap::new());
     if args.trial.dry_run {
         plans = planner.plan_all(&drain).await?;

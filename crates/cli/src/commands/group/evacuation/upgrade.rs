@@ -19,7 +19,7 @@ use crate::wait::WaitArgs;
 #[derive(Debug, Args)]
 #[command(
     mut_arg("allow_major_upgrade", |implied| implied.hide(true)),
-    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nThe upgrade first compares the two groups' extensions, collation versions and pgBackRest. It then cordons the old group, and loads a trial copy of each tenant on the target. If every trial passes, one tenant moves first, and the others follow in waves. A failure stops the upgrade. --accept-differences needs exactly one --tenant. Each tenant moves online where that is possible; see `reeve tenant move`. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant to the old group."
+    after_help = "Examples:\n  reeve group upgrade vn-1 --to vn-2 --dry-run\n  reeve group upgrade vn-1 --to vn-2 --trial-only\n  reeve group upgrade vn-1 --to vn-2 --wave-size 8\n\nThe upgrade first compares the two groups' extensions, collation versions and pgBackRest. It then cordons the old group, and loads a trial copy of each tenant on the target. If every trial passes, one tenant moves first, and the others follow in waves. A failure stops the upgrade. --accept-differences needs exactly one --tenant. Each tenant moves online, unless you pass --offline; see `reeve tenant move`. The registry does the work, and continues if this command exits. `reeve tenant move-back` returns a tenant to the old group."
 )]
 pub struct Upgrade {
     /// The group's name
@@ -64,7 +64,7 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().upgrade_group(session.ask(request)).await;
     let response = response.map_err(refused(not_done))?;
     let mut upgrade = response.into_inner().evacuation.unwrap_or_default();
-    let planner = Planner::new(session, args.options);
+    let planner = Planner::for_evacuation(session, args.options);
     let mut plans = BTreeMap::new();
     if args.trial.dry_run {
         upgrade.create_time = None;

@@ -25,15 +25,15 @@ pub(crate) const WRITES: &str = "writes";
 /// Move a live tenant to another group, pausing it only for the final switch
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu --max-pause 5s\n  reeve tenant move cho-ray --to vn-2 --switch manual\n\nThe tenant is copied through a backup, so a backup store is needed. The copy catches up, every row is compared, and clients switch automatically. If an online move is not possible, the dry run reports why. The move then refuses the tenant's writes for as long as the copy takes; with --max-pause, the move fails instead. With --switch manual the command returns when the copy is ready for `reeve tenant switch`. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
+    after_help = "Examples:\n  reeve tenant move cho-ray --to vn-2 --dry-run\n  reeve tenant move cho-ray --to eu --max-pause 5s\n  reeve tenant move cho-ray --to vn-2 --switch manual\n\nThe tenant is copied through a backup, so a backup store is needed. The copy catches up, every row is compared, and clients switch automatically. If an online move is not possible, the dry run reports why. The move then needs --offline, which refuses the tenant's writes for as long as the copy takes. With --switch manual the command returns when the copy is ready for `reeve tenant switch`. If a step fails, the tenant stays where it was. The former database is kept, for 7 days by default."
 )]
 pub struct Move {
     /// The tenant's id or slug
     tenant: String,
     /// The target group or region
     ///
-    /// For a region, the tenant goes to the group with the fewest tenants. Groups that keep the tenant's major version
-    /// and its point-in-time recovery come first.
+    /// For a region, the tenant goes to the group with the fewest tenants. Groups where the move has no consequence
+    /// come first.
     #[arg(long, value_name = "GROUP|REGION")]
     to: String,
     #[command(flatten)]
@@ -70,7 +70,6 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         ..Default::default()
     };
     let response = send(session, slug, request).await?;
-    warn(session, &response);
     let operation = wait::started(response.operation)?;
     if !operation.move_status.as_ref().is_some_and(|status| status.online) {
         let plan = Plan::offline(response.obstacles, response.expected_offline_pause_ms);
@@ -107,14 +106,13 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
         ..planner.request(&tenant.id, &args.to)
     };
     let mut response = send(session, slug, request.clone()).await?;
-    warn(session, &response);
     let plan = planner.plan(&response).await?;
     if let Some(why) = planner.refusal(&plan) {
         return Err(Failure::new(Exit::Conflict, format!("{slug} would not move"), why));
     }
-    // The response lists the steps of an online move. If the agent found that the move must be offline, repeat the
-    // dry run to get the steps of an offline move.
-    if plan.online == Some(false) && !response.plan_operation.is_empty() {
+    // The response lists the steps of an online move. If the agent found that a suspended tenant must move offline,
+    // repeat the dry run to get the steps of an offline move.
+    if plan.online == Some(false) && !args.options.offline && response.obstacles.is_empty() {
         request.request_id = reeve_client::request_id();
         request.options.get_or_insert_default().offline = true;
         request.plan = false;
@@ -133,12 +131,6 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
         ..operation.move_status.take().unwrap_or_default()
     });
     args.trial.print(session, would, operation)
-}
-
-fn warn(session: &Session, response: &v1::MoveTenantResponse) {
-    for warning in &response.warnings {
-        session.say(&format!("warning: {warning}"));
-    }
 }
 
 async fn send(

@@ -18,7 +18,7 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Return a tenant to its former group, with its data as of the move
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant move-back cho-ray --compare\n  reeve tenant move-back cho-ray --confirm cho-ray\n\nEverything written since the move is lost; without --confirm, the command first lists the tables that changed. Moving back is possible for as long as the former database is kept, 7 days by default. It works even if the tenant is now on a newer PostgreSQL version. If both groups run the same version, use `reeve tenant move` instead, which loses nothing."
+    after_help = "Examples:\n  reeve tenant move-back cho-ray --compare\n  reeve tenant move-back cho-ray --confirm cho-ray --accept-data-loss --offline\n\nEverything written since the move is lost; without --confirm, the command first lists the tables that changed. Moving back is possible for as long as the former database is kept, 7 days by default. It works even if the tenant is now on a newer PostgreSQL version. If both groups run the same version, use `reeve tenant move` instead, which loses nothing."
 )]
 pub struct MoveBack {
     /// The tenant's id or slug

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use reeve_client::v1::{self, ErrorReason, operation};
+use reeve_domain::relocation::online::plan::ONLINE_NOT_POSSIBLE;
+use reeve_proto::review::Reviewer;
 use tonic::Status;
 
 use crate::args::moving::{MoveArgs, SwitchMode};
@@ -26,11 +28,18 @@ pub(crate) struct Planner<'a> {
     options: MoveArgs,
     /// Set when an inspection times out. The remaining tenants are then not inspected, to avoid a timeout for each.
     is_agent_silent: Cell<bool>,
+    /// Whether the reviews of the single moves are shown.
+    shows_reviews: bool,
 }
 
 impl<'a> Planner<'a> {
     pub fn new(session: &'a Session, options: MoveArgs) -> Planner<'a> {
-        Planner { session, options, is_agent_silent: Cell::new(false) }
+        Planner { session, options, is_agent_silent: Cell::new(false), shows_reviews: true }
+    }
+
+    /// A planner for a drain or an upgrade, whose own review covers all of its moves.
+    pub fn for_evacuation(session: &'a Session, options: MoveArgs) -> Planner<'a> {
+        Planner { shows_reviews: false, ..Planner::new(session, options) }
     }
 
     /// The request for a dry run of one move. The dry run starts an inspection operation, so it needs a new request id.
@@ -71,7 +80,9 @@ impl<'a> Planner<'a> {
             _ if FAILS_THE_MOVE.contains(&ended.reason.as_str()) => {
                 Plan { failure: Some(ended.detail), ..Plan::default() }
             }
-            Some(status) if status.plan.is_some() => Plan::from(status),
+            Some(status) if status.plan.is_some() => {
+                Plan { needs_offline: ended.reason == ONLINE_NOT_POSSIBLE, ..Plan::from(status) }
+            }
             _ if ended.state() == operation::State::Done => {
                 self.not_checked(&format!("{id} has no plan"), offline_ms)
             }
@@ -102,7 +113,10 @@ impl<'a> Planner<'a> {
             "" => default_target,
             to => to,
         };
-        let request = self.session.ask(self.request(&tenant.tenant_id, to));
+        let mut request = self.session.ask(self.request(&tenant.tenant_id, to));
+        if !self.shows_reviews {
+            request.extensions_mut().remove::<Reviewer>();
+        }
         match self.session.api()?.backups().move_tenant(request).await {
             Ok(response) => self.plan(&response.into_inner()).await,
             Err(status) => Ok(Plan {
@@ -133,6 +147,9 @@ impl<'a> Planner<'a> {
         }
         if plan.online == Some(false) && self.options.online_only {
             return Some(format!("its move cannot be online: {obstacles}"));
+        }
+        if plan.needs_offline {
+            return Some(format!("it needs --offline, because its move cannot be online: {obstacles}"));
         }
         let limit = switching.max_pause.filter(|_| plan.online.is_some())?;
         let too_long = match plan.expected_pause_ms {

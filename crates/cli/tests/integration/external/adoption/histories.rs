@@ -79,7 +79,7 @@ async fn twenty_databases_lose_no_row_and_fail_no_request_from_adoption_to_relea
 
     for database in MOVED {
         let (slug, written) = (slug_of(database), writers.remove(database).context(database)?.stop().await?);
-        let moving = format!("tenant move {slug} --to {OWN_GROUP}");
+        let moving = format!("tenant move {slug} --to {OWN_GROUP} --offline");
         app.expect(&moving, 4, &["seal"])?;
         app.expect(&format!("tenant seal {slug} --force"), 0, &["1 sealed"])?;
         is_refused(&team.login(APP, database), NO_CONNECT).await?;

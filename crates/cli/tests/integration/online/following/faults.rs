@@ -161,7 +161,7 @@ async fn a_move_survives_restarts_and_closing_the_source_causes_no_isolation_fin
     app.expect_sql(TENANT, "SELECT count(*) FROM patient", "115").await?;
     expect_no_leftovers(&app, TENANT).await?;
 
-    app.expect("tenant move-back hue --confirm hue", 0, &[])?;
+    app.expect("tenant move-back hue --confirm hue --accept-data-loss --offline", 0, &[])?;
     app.expect_digest(TENANT, &digest).await?;
     expect_working(&app).await?;
     drop(app);

@@ -13,6 +13,7 @@ use reeve_domain::{Stamp, backup};
 use super::GIB;
 use crate::backup::fixture::{folder_store, tenant};
 use crate::backup::wal_archive::archiving;
+use crate::fixture::config::configure;
 use crate::fixture::{TestCluster, name};
 use crate::relocation::online::order;
 
@@ -162,7 +163,7 @@ fn another_region_is_used_only_if_the_tenant_and_the_request_allow_it() {
 #[test]
 fn the_plan_names_the_obstacle_to_a_move() {
     type Change = fn(&mut Fleet);
-    let cases: [(Change, &str); 12] = [
+    let cases: [(Change, &str); 13] = [
         (|fleet| _ = fleet.world.state.cordoned.insert(name("vn-2")), "but group vn-2 is cordoned"),
         (
             |fleet| _ = fleet.world.state.shortages.insert(name("vn-2"), Shortage::Connections(name("vn-2"))),
@@ -175,6 +176,7 @@ fn the_plan_names_the_obstacle_to_a_move() {
         (|fleet| fleet.request.excluded.extend([tenant(1), tenant(2)]), "is left out"),
         (|fleet| fleet.world.state.backup_stores.clear(), "has a backup store"),
         (|fleet| _ = fleet.world.up("vn-2", true), "would not be online: agent vn-2"),
+        (|fleet| _ = fleet.world.say(configure("vn-2", "timezone=Asia/Tokyo")), "would change timezone"),
         (
             |fleet| _ = fleet.world.report_member("vn-2", |facts| facts.postgres_version = "18.1".into()),
             "from PostgreSQL 15 to 18",

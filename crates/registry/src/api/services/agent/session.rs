@@ -361,6 +361,11 @@ impl Session {
         {
             status.remove_version_10_fields();
         }
+        if state.cluster.version < version::RELEASE_0_5
+            && let Some(server) = &mut facts.external
+        {
+            server.settings.clear();
+        }
         let group = self.group(&state)?;
         let status = match facts.postgres_up {
             true => MemberStatus::Ready,

@@ -8,6 +8,7 @@ use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::CAPACITY_DEFAULT;
 use reeve_domain::machine::request::Key;
+use reeve_domain::relocation::consequences;
 use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
 use reeve_domain::relocation::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
 use reeve_domain::values::Name;
@@ -21,7 +22,8 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::api::status;
-use crate::{controllers, policy};
+use crate::controllers;
+use crate::policy::{self, Intent};
 
 pub(super) async fn drain(
     ctx: &HandlerContext,
@@ -31,9 +33,10 @@ pub(super) async fn drain(
     let key = ctx.key(call, wire)?;
     let group = parse::name("group", &wire.group)?;
     let to = (!wire.to.is_empty()).then(|| parse::name("to", &wire.to)).transpose()?;
-    let state = ctx.state();
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
-    let command = Command::Evacuate(Start {
+    policy::decide(&state, &call.caller, call.action(), None)?;
+    let order = Start {
         options,
         measured_bytes: match options {
             Some(_) => moves::sizes(ctx, &state, &group).await,
@@ -43,8 +46,9 @@ pub(super) async fn drain(
         group: group.clone(),
         plan: Plan::Drain { to },
         tenants: Vec::new(),
-    });
-    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    };
+    let intent = moving(&state, call, key, order, wire.validate_only);
+    let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::DrainGroupResponse { evacuation })
 }
 
@@ -69,7 +73,7 @@ pub(super) async fn recover(
         measured_bytes: BTreeMap::new(),
         tenants,
     });
-    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    let evacuation = propose(ctx, call, &group, intent(command, key), wire.validate_only).await?;
     Ok(v1::RecoverGroupResponse { evacuation })
 }
 
@@ -95,7 +99,7 @@ pub(super) async fn upgrade(
         let field = if wire.accept_row_differences { "accept_row_differences" } else { "accept_differences" };
         return Err(BadField::new(field, why).into());
     }
-    let command = Command::Evacuate(Start {
+    let order = Start {
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan,
@@ -105,9 +109,20 @@ pub(super) async fn upgrade(
             Some(_) => moves::sizes(ctx, &state, &group).await,
             None => BTreeMap::new(),
         },
-    });
-    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    };
+    let intent = moving(&state, call, key, order, wire.validate_only);
+    let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::UpgradeGroupResponse { evacuation })
+}
+
+/// The intent of a drain or an upgrade, with the consequences of its moves.
+fn moving(state: &State, call: &AdmittedCall, key: Key, mut order: Start, validate_only: bool) -> Intent {
+    order.options = moves::accepted(state, call, order.options);
+    let found = consequences::of_evacuation(state, &order);
+    if validate_only {
+        order.options = moves::for_dry_run(state, &found, order.options);
+    }
+    intent(Command::Evacuate(order), key).with_consequences(found)
 }
 
 fn check_names(tenants: &[String]) -> Result<(), Status> {
@@ -170,7 +185,7 @@ pub(super) async fn cancel(
     let key = ctx.key(call, wire)?;
     let group = parse::name("group", &wire.group)?;
     let command = Command::CancelEvacuation(Cancel { group: group.clone() });
-    let evacuation = propose(ctx, call, key, &group, command, wire.validate_only).await?;
+    let evacuation = propose(ctx, call, &group, intent(command, key), wire.validate_only).await?;
     Ok(v1::CancelEvacuationResponse { evacuation })
 }
 
@@ -178,13 +193,12 @@ pub(super) async fn cancel(
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    key: Key,
     group: &Name,
-    command: Command,
+    intent: Intent,
     validate_only: bool,
 ) -> Result<Option<v1::Evacuation>, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let outcome = ctx.propose_or_dry_run(call, permit, intent(command, key), validate_only);
+    let outcome = ctx.propose_or_dry_run(call, permit, intent, validate_only);
     let state = outcome.await?.state;
     let found = match validate_only {
         true => evacuation::preview(&state, controllers::now(&state), group),

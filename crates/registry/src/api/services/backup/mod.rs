@@ -24,7 +24,7 @@ use reeve_domain::backup::{self, Command, deleted, export, restore, store, take,
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
-use reeve_domain::relocation::{former_slugs, move_back};
+use reeve_domain::relocation::{consequences, former_slugs, move_back};
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId};
 use reeve_proto::v1;
@@ -429,7 +429,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::MoveTenantRequest>,
     ) -> Result<Response<v1::MoveTenantResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         moves::start(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
@@ -454,6 +455,8 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let found = if wire.compare_only { Vec::new() } else { consequences::of_move_back(&state, &tenant) };
         let command = Command::MoveBack(move_back::Start {
             tenant,
             operation: new_operation(),
@@ -461,7 +464,7 @@ impl BackupService for BackupHandler {
             compare_only: wire.compare_only,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
-        let intent = intent(command, key);
+        let intent = intent(command, key).with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantBackResponse::default();
@@ -479,7 +482,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::UpgradeGroupRequest>,
     ) -> Result<Response<v1::UpgradeGroupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         evacuation::upgrade(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
@@ -487,7 +491,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::DrainGroupRequest>,
     ) -> Result<Response<v1::DrainGroupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         evacuation::drain(&self.ctx, &call, &wire).await.map(Response::new)
     }
 

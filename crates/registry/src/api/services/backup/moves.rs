@@ -7,8 +7,9 @@ use std::time::Duration;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::consequence::{Consequence, Kind};
 use reeve_domain::machine::operation::Goal;
-use reeve_domain::relocation::online::{self, plan, switch};
+use reeve_domain::relocation::online::{self, Options, plan, switch};
 use reeve_domain::relocation::{consequences, move_tenant};
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
@@ -44,19 +45,26 @@ pub(super) async fn start(
     }
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
     let measured_bytes = size(ctx, &tenant).await;
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let mut order = move_tenant::Start {
         tenant: tenant.clone(),
         operation: new_operation(),
         to,
         turn: scheduling,
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
-        options,
+        options: accepted(&state, call, options),
         measured_bytes: options.and(measured_bytes),
     };
+    let found = consequences::of_move(&state, &order);
     if wire.validate_only {
-        allow_consequences(&ctx.state(), &mut order);
+        order.options = for_dry_run(&state, &found, order.options);
     }
-    let command = intent(Command::Move(order.clone()), key);
+    let warnings = found.iter().map(|one| match call.accepts(one.kind) {
+        true => one.description.clone(),
+        false => format!("{}; the move needs --{}", one.description, one.kind.flag()),
+    });
+    let warnings: Vec<String> = warnings.collect();
+    let command = intent(Command::Move(order.clone()), key).with_consequences(found);
     let outcome = ctx.propose_or_dry_run(call, permit.clone(), command, wire.validate_only).await?;
     let (id, _) = operation_of(&outcome)?;
     let Some(operation) = ctx.find_operation(&outcome.state, &id).await? else {
@@ -65,16 +73,13 @@ pub(super) async fn start(
     let mut response = v1::MoveTenantResponse {
         operation: Some(ctx.liveness().await.operation(&operation)),
         expected_offline_pause_ms: plan::offline_pause_ms(&outcome.state, &tenant, measured_bytes),
+        warnings,
         ..Default::default()
     };
     let Some((from, to)) = online::groups(&operation) else {
         return Ok(response);
     };
     (response.from_group, response.to_group) = (from.to_string(), to.to_string());
-    if let Some((source, target)) = outcome.state.groups.get(from).zip(outcome.state.groups.get(to)) {
-        let found = consequences::of(&outcome.state, source, target, options.unwrap_or_default());
-        response.warnings = found.iter().map(ToString::to_string).collect();
-    }
     if !wire.options.as_ref().is_some_and(|options| options.offline) {
         response.obstacles = plan::obstacles(&outcome.state, from, to);
     }
@@ -89,14 +94,24 @@ pub(super) async fn start(
     Ok(response)
 }
 
-/// Lets a dry run to a named group go on whatever its consequences, as other dry runs need no confirmation. The
-/// operator then sees the whole plan, with a warning for each option that the real move needs.
-fn allow_consequences(state: &State, order: &mut move_tenant::Start) {
-    let names_group = order.to.as_ref().is_some_and(|to| state.groups.contains_key(to));
-    if let Some(options) = order.options.as_mut().filter(|_| names_group && consequences::are_checked(state))
-    {
-        (options.allow_major_upgrade, options.allow_no_pitr) = (true, true);
+/// Accepts the consequences that the request's options name.
+pub(super) fn accept_options(call: &mut AdmittedCall, options: Option<&v1::MoveOptions>) {
+    if let Some(options) = options {
+        call.accept_if(Kind::Offline, options.offline);
+        call.accept_if(Kind::MajorUpgrade, options.allow_major_upgrade);
+        call.accept_if(Kind::NoPitr, options.allow_no_pitr);
     }
+}
+
+/// Adds what the caller has accepted to a command's options.
+pub(super) fn accepted(state: &State, call: &AdmittedCall, options: Option<Options>) -> Option<Options> {
+    options.map(|options| consequences::allow(state, options, &|kind| call.accepts(kind)))
+}
+
+/// Allows the consequences that a dry run lists, so that the state machine does not refuse it because of them.
+pub(super) fn for_dry_run(state: &State, found: &[Consequence], options: Option<Options>) -> Option<Options> {
+    options
+        .map(|options| consequences::allow(state, options, &|kind| found.iter().any(|one| one.kind == kind)))
 }
 
 async fn size(ctx: &HandlerContext, tenant: &TenantId) -> Option<u64> {

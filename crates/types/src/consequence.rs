@@ -42,6 +42,10 @@ kinds! {
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
     OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
+    QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
+    QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
+    Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";
+    Unencrypted: "unencrypted", "force", "Data stays on members that do not meet a new requirement of encryption";
 }
 
 impl Kind {

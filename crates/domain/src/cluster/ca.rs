@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::identity::enrollment;
 use crate::access::role::Role;
 use crate::cluster::version::RELEASE_0_2;
+use crate::consequence::{Consequence, Kind, some_names};
 use crate::ids::{Revision, Stamp, TokenId};
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
@@ -227,6 +228,33 @@ fn without_other_root(state: &State, rotation: &Rotation) -> Vec<Behind> {
         Some(Behind::EnrollmentToken { id: id.clone(), role })
     });
     behind.collect()
+}
+
+/// Who would lose access by this step of a rotation, whether or not it is forced.
+pub fn consequence(state: &State, now: Stamp, order: &Order) -> Option<Consequence> {
+    use Stage::{Issuing, Reverting, Trusting};
+    let rotation = state.ca.rotation.as_ref()?;
+    let ((Order::Switch(gate), Trusting | Reverting)
+    | (Order::Finish(gate), Issuing)
+    | (Order::Revert(gate), Reverting)) = (order, rotation.stage)
+    else {
+        return None;
+    };
+    let behind = behind(state, now);
+    let why = match gate.settle_ms.saturating_sub(now.millis_since(rotation.since)) {
+        _ if !behind.is_empty() => {
+            format!(
+                "this step would cut off {}; `reeve ca status` shows what each needs",
+                some_names(&behind)
+            )
+        }
+        0 => return None,
+        left_ms => format!(
+            "this step may cut off processes that have not checked their certificates yet; they need {} s more",
+            left_ms.div_ceil(1_000)
+        ),
+    };
+    Some(Kind::Lockout.because(why))
 }
 
 pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {

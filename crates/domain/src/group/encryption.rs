@@ -5,6 +5,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::version::RELEASE_0_2;
+use crate::consequence::{Consequence, Kind};
 use crate::group::external::features::{self, Feature};
 use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
@@ -291,27 +292,37 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
             ("tenant", change)
         }
     };
-    if required && !force {
-        // Check only the new requirement, so that a violation of some other requirement does not cause a refusal.
-        let mut alone = next.clone();
-        (alone.encryption.regions, alone.encryption.tenants) = match subject {
-            Subject::Region(region) => (OrdSet::unit(region), OrdSet::new()),
-            Subject::Tenant(id) => (OrdSet::new(), OrdSet::unit(id)),
-        };
-        let is_affected = |group: &&Group| {
-            let mut open = alone.open_operations();
-            let has_data = alone.databases_in(&group.name) > 0
-                || open.any(|o| crate::relocation::move_tenant::involves(&alone, &o.tenant, &group.name));
-            has_data && is_required_of(&alone, group)
-        };
-        let mut groups = alone.groups.values().filter(is_affected);
-        if let Some(why) = groups.find_map(|group| obstacle(&alone, group, true)) {
-            let fix = "attest those members, move the data, or force the requirement and then move the data";
-            return Err(Refusal::field(field, format!("{why}; {fix}")));
-        }
+    if required
+        && !force
+        && let Some(why) = unmet(state, &subject).first()
+    {
+        let fix = "attest those members, move the data, or force the requirement and then move the data";
+        return Err(Refusal::field(field, format!("{why}; {fix}")));
     }
     state.encryption = next.encryption;
     Ok(change)
+}
+
+/// The consequences of a new requirement: one for each group whose data is on members that do not meet it.
+pub fn consequences(state: &State, subject: &Subject) -> Vec<Consequence> {
+    let describe = |why: String| Kind::Unencrypted.because(format!("{why}, and the data would stay there"));
+    unmet(state, subject).into_iter().map(describe).collect()
+}
+
+/// Why each group that has the subject's data does not meet a requirement. Other requirements are ignored.
+fn unmet(state: &State, subject: &Subject) -> Vec<String> {
+    let mut alone = state.clone();
+    (alone.encryption.regions, alone.encryption.tenants) = match subject {
+        Subject::Region(region) => (OrdSet::unit(region.clone()), OrdSet::new()),
+        Subject::Tenant(id) => (OrdSet::new(), OrdSet::unit(id.clone())),
+    };
+    let is_affected = |group: &&Group| {
+        let mut open = alone.open_operations();
+        let has_data = alone.databases_in(&group.name) > 0
+            || open.any(|o| crate::relocation::move_tenant::involves(&alone, &o.tenant, &group.name));
+        has_data && is_required_of(&alone, group)
+    };
+    alone.groups.values().filter(is_affected).filter_map(|group| obstacle(&alone, group, true)).collect()
 }
 
 fn set<T: Ord + Clone>(set: &mut OrdSet<T>, value: &T, is_in: bool) {

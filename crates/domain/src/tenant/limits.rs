@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::group::usage::{CAPABILITY, size_text};
@@ -96,6 +97,24 @@ impl Set {
 /// A tenant's quota.
 pub fn quota_of(state: &State, tenant: &TenantId) -> Option<Quota> {
     state.tenant_limits.get(tenant)?.quota
+}
+
+/// The consequence of a quota that the database has already reached. `None` also if the quota is refused for another
+/// reason.
+pub fn consequence(state: &State, tenant: &TenantId, order: SetQuota) -> Option<Consequence> {
+    let (tenant, quota) = (state.tenant(tenant).ok()?, order.quota?);
+    check_quota(state, tenant, quota, None).ok()?;
+    let size = order.size_bytes.filter(|size| is_newly_reached(state, tenant, quota, *size))?;
+    let effect = match quota.blocks_growth {
+        true => "refuse its inserts and updates",
+        false => "raise an alert",
+    };
+    Some(Kind::QuotaReached.because(format!(
+        "the database of {} has {} already, so a quota of {} would {effect} at once",
+        tenant.slug,
+        size_text(size),
+        size_text(quota.bytes)
+    )))
 }
 
 pub(crate) fn set(state: &mut State, at: Stamp, order: Set) -> Result<Change, Refusal> {
@@ -198,9 +217,7 @@ fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<
         features::require_for(state, tenant, Feature::BlockingQuotas, "tenant.quota")?;
     }
     check_agents(state, tenant, "tenant.quota")?;
-    let is_looser = quota_of(state, &tenant.id)
-        .is_some_and(|before| quota.bytes >= before.bytes && (before.blocks_growth || !quota.blocks_growth));
-    match size_bytes.filter(|size| quota.is_reached(*size) && !is_looser) {
+    match size_bytes.filter(|size| is_newly_reached(state, tenant, quota, *size)) {
         Some(size) => {
             let why = format!(
                 "the database of {} on group {} has {} already; choose a larger quota, or add --force",
@@ -212,6 +229,13 @@ fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<
         }
         None => Ok(()),
     }
+}
+
+/// Whether the database has reached a quota that is stricter than its present one.
+fn is_newly_reached(state: &State, tenant: &Tenant, quota: Quota, size_bytes: u64) -> bool {
+    let is_looser = quota_of(state, &tenant.id)
+        .is_some_and(|before| quota.bytes >= before.bytes && (before.blocks_growth || !quota.blocks_growth));
+    quota.is_reached(size_bytes) && !is_looser
 }
 
 fn check_agents(state: &State, tenant: &Tenant, field: &str) -> Result<(), Refusal> {

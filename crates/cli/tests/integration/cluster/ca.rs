@@ -105,6 +105,7 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     app.expect("ca rotate start", 0, &["the old one issues", "person/lan", "reeve ca sync"])?;
     app.eventually("ca status", |status| status["behind_count"] == 1).await?;
     app.expect("ca rotate switch", 4, &["would cut off", "person/lan"])?;
+    app.expect("ca rotate switch --dry-run", 0, &["would cut off", "(needs --force)"])?;
     // Switch to the new root, revert, and switch again.
     for step in ["switch", "revert", "switch", "finish"] {
         sync(&fleet, &lan)?;

@@ -114,6 +114,8 @@ async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_surv
     .await?;
     let needed = format!("remove-node {leader} --confirm {cluster}/{leader}");
     admin.refused(&needed, 4, "QUORUM_AT_RISK")?;
+    let tried = admin.json(&format!("{needed} --dry-run"), 0)?;
+    ensure!(tried["review"]["consequences"][0]["kind"] == "quorum_at_risk", "{tried}");
     let removed = admin.json(&format!("remove-node {dead} --confirm {cluster}/{dead}"), 0)?;
     ensure!(removed["voters_before"] == 3 && removed["voters"] == 2, "{removed}");
     let members = admin.json("members", 0)?;

@@ -59,13 +59,13 @@ fn refuses(app: &Channel<'_>) -> Result<()> {
         ("group config get ext", "settings and restarts"),
         ("integrity check acme", "amcheck"),
         ("tenant errors acme --reason test", "the provider keeps the server's log"),
-        ("encryption require --tenant acme", "the provider's"),
     ];
     app.write(&[("1_init.sql", PATIENT)])?;
     let dry_runs = changes.map(|(command, why)| (format!("{command} --dry-run"), why));
     let real = changes.into_iter().chain(others);
     let all = real.map(|(command, why)| (command.to_owned(), why)).chain(dry_runs);
     all_of(all.map(|(command, why)| app.expect(&command, 2, &[why]).map(drop)))?;
+    app.expect("encryption require --tenant acme", 4, &["the provider's", "(--force)"])?;
     app.expect("tenant set acme --quota 1GB", 0, &[]).map(drop)
 }
 

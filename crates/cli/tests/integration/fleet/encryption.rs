@@ -48,7 +48,8 @@ async fn tenants_and_standbys_wait_for_an_attestation() -> Result<()> {
     fleet.wait_replicated("vn-1").await?;
     app.expect("encryption attest vn-1 --withdraw", 0, &[])?;
     app.expect("encryption waive --region vn", 0, &["regions none"])?;
-    app.expect("encryption require --region vn", 2, &["vn-1 is not"])?;
+    app.expect("encryption require --region vn", 4, &["vn-1 is not", "(--force)"])?;
+    app.expect("encryption require --region vn --dry-run", 0, &["vn-1 is not", "(needs --force)"])?;
     app.expect("encryption waive --tenant hue", 0, &["tenants none"])?;
     app.eventually("alert ls", |alerts| !has_alert(alerts)).await
 }

@@ -107,13 +107,14 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached")).await?;
     ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
     shows(case, "tenant ls --health warning", &["busy", "over its quota"]).await?;
-    // The refusal depends on the tenant's size. Retry, because a newly elected leader does not know the size until
+    // The consequence depends on the tenant's size. Retry, because a newly elected leader does not know the size until
     // the agent's next report.
-    until("a refusal", TIMEOUT, async || {
+    until("the consequence", TIMEOUT, async || {
         let block = "tenant set busy --on-quota block --dry-run";
-        case.expect(block, 2, &["already", "--force"]).map(Some)
+        case.expect(block, 0, &["already", "(needs --force)"]).map(Some)
     })
     .await?;
+    case.expect("tenant set busy --on-quota block", 4, &["would refuse its inserts", "(--force)"])?;
     case.expect("tenant set busy --on-quota block --force", 0, &["12.0 MiB, then no growth"])?;
     case.eventually("top --sort size", |top| top["tenants"][0]["growth_blocked"] == true).await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;

@@ -134,3 +134,18 @@ fn a_revert_restores_the_old_ca_at_once_and_drops_the_new_root_last() {
     assert_eq!((&world.state.cluster, &world.state.ca.root_key), (&before, &None));
     assert_eq!(world.state.ca.retired_roots_pem, "+new");
 }
+
+#[test]
+fn a_step_has_a_consequence_until_everyone_has_caught_up_and_the_stage_has_settled() {
+    let mut world = TestCluster::with_regions(&["vn"]);
+    let found = |world: &TestCluster, order: Order| {
+        ca::consequence(&world.state, Stamp(world.now), &order).map(|one| one.description).unwrap_or_default()
+    };
+    send(&mut world, start()).unwrap();
+    assert!(found(&world, Order::Switch(FORCE)).contains("agent/vn-1"));
+    assert_eq!(found(&world, Order::Revert(GATE)), "");
+    catch_up(&mut world);
+    assert!(found(&world, Order::Switch(GATE)).contains("s more"));
+    world.now += GATE.settle_ms;
+    assert_eq!(found(&world, Order::Switch(GATE)), "");
+}

@@ -103,7 +103,10 @@ fn a_regional_requirement_restricts_placement_and_alerts_when_no_longer_met() {
     assert_refused(create(&mut world, 10, true), "is not checked");
     assert_refused(send(&mut world, vn(true, false)), "vn-1 is not checked");
     assert_refused(send(&mut world, require(Subject::Region(name("mars")), true, true)), "no region");
+    let found = encryption::consequences(&world.state, &Subject::Region(name("vn")));
+    assert!(found.len() == 1 && found[0].description.contains("vn-1 is not checked"), "{found:?}");
     send(&mut world, attest("vn-1", Some("vol-1"))).unwrap();
+    assert!(encryption::consequences(&world.state, &Subject::Region(name("vn"))).is_empty());
     assert_eq!(create(&mut world, 11, true).unwrap(), "vn-1");
     send(&mut world, vn(true, false)).unwrap();
     assert_eq!(create(&mut world, 12, false).unwrap(), "vn-1");

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::cluster::ca::{self, Behind, Gate, Order, Stage};
+use reeve_domain::consequence::Kind;
 use reeve_domain::{Command, State};
 use reeve_pki::{Certificate, bundle};
 use reeve_proto::error::{self, Reason};
@@ -91,11 +92,12 @@ impl CaService for CaHandler {
         &self,
         request: Request<v1::RotateCaRequest>,
     ) -> Result<Response<v1::RotateCaResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::Lockout, wire.force);
         let key = self.ctx.key(&call, &wire)?;
-        let state = self.ctx.state();
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let gate = self.gate(wire.force);
+        let gate = self.gate(wire.validate_only || call.accepts(Kind::Lockout));
         let order = match wire.step() {
             Step::Unspecified => {
                 return Err(BadField::new("step", "must be START, SWITCH, FINISH or REVERT").into());
@@ -108,7 +110,8 @@ impl CaService for CaHandler {
                 Order::Revert(gate)
             }
         };
-        let intent = Intent::new(Command::Ca(order)).once(key);
+        let found = ca::consequence(&state, controllers::now(&state), &order);
+        let intent = Intent::new(Command::Ca(order)).once(key).with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RotateCaResponse { ca: Some(self.shown(&outcome.state)) }))
     }

@@ -2,7 +2,8 @@
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::deleted;
-use reeve_domain::group::encryption::{Order, Subject};
+use reeve_domain::consequence::Kind;
+use reeve_domain::group::encryption::{self, Order, Subject};
 use reeve_domain::{Command, State};
 use reeve_proto::v1;
 use reeve_proto::v1::encryption_service_server::EncryptionService;
@@ -59,7 +60,8 @@ impl EncryptionService for EncryptionHandler {
         &self,
         request: Request<v1::RequireEncryptionRequest>,
     ) -> Result<Response<v1::RequireEncryptionResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::Unencrypted, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let subject = match (parse::name_or_none("region", &wire.region)?, wire.tenant.as_str()) {
             (Some(region), "") => Subject::Region(region),
@@ -73,9 +75,12 @@ impl EncryptionService for EncryptionHandler {
                 Subject::Tenant(id.ok_or_else(|| status::no_tenant(text))?.clone())
             }
         };
-        let order = Order::Require { subject, required: !wire.waive, force: wire.force };
-        let intent = Intent::new(Command::Encryption(order)).once(key);
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let permit = policy::decide(&state, &call.caller, call.action(), None)?;
+        let found = if wire.waive { Vec::new() } else { encryption::consequences(&state, &subject) };
+        let force = wire.validate_only || call.accepts(Kind::Unencrypted);
+        let order = Order::Require { subject, required: !wire.waive, force };
+        let intent = Intent::new(Command::Encryption(order)).once(key).with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RequireEncryptionResponse { encryption: Some(shown(&outcome.state, &call)?) }))
     }

@@ -6,10 +6,11 @@ use reeve_domain::backup::deleted::give_up::GiveUp;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::cluster::version;
+use reeve_domain::consequence::Kind;
 use reeve_domain::group::usage;
 use reeve_domain::schema::migration::{self, trial};
 use reeve_domain::tenant::allowlist::SetAllowlist;
-use reeve_domain::tenant::{Delete, Update};
+use reeve_domain::tenant::{Delete, Update, limits};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, OperationId, State, TenantId};
 use reeve_proto::v1;
@@ -137,16 +138,18 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::UpdateTenantRequest>,
     ) -> Result<Response<v1::UpdateTenantResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::QuotaReached, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let named = wire.tenant.as_ref().ok_or_else(|| BadField::new("tenant", "is required"))?;
         let text = if named.id.is_empty() { &named.slug } else { &named.id };
         let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
         let order = changes(id, named, &wire.update_mask)?;
+        let mut found = None;
         let command = if wire.update_mask.iter().any(|path| LIMIT_PATHS.contains(&path.as_str())) {
             let mut order = convert::usage::limits_from_wire(order, named, &wire.update_mask)?;
             let is_supported = self.ctx.state().cluster.version >= version::RELEASE_0_2;
-            if let Some(quota) = order.quota.as_mut().filter(|_| is_supported && !wire.force) {
+            if let Some(quota) = order.quota.as_mut().filter(|_| is_supported) {
                 // Only the leader knows the database's size.
                 if !self.ctx.node.consensus.is_leader() {
                     return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
@@ -154,12 +157,17 @@ impl TenantService for TenantHandler {
                 let (state, tenant) = (self.ctx.state(), &order.update.tenant);
                 quota.size_bytes =
                     self.ctx.node.usage.with_reports(|reports| reports.size_of(&state, tenant, wall()));
+                found = limits::consequence(&state, tenant, *quota);
+                // Without the size, the state machine does not repeat the check.
+                if wire.validate_only || call.accepts(Kind::QuotaReached) {
+                    quota.size_bytes = None;
+                }
             }
             Command::Usage(usage::Order::SetLimits(Box::new(order)))
         } else {
             Command::UpdateTenant(order)
         };
-        let intent = Intent::new(command).once(key);
+        let intent = Intent::new(command).once(key).with_consequences(found);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateTenantResponse {
             tenant: changed(&answered)?,

@@ -6,7 +6,7 @@ use reeve_domain::machine::operation::Status;
 use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::Options as MoveOptions;
 use reeve_domain::tenant::Class;
-use reeve_domain::tenant::limits::{Set, SetQuota, quota_of};
+use reeve_domain::tenant::limits::{Set, SetQuota, consequence, quota_of};
 use reeve_domain::{OperationId, Refusal, group};
 
 use super::{GIB, quota, set, unchanged, upgrade_agents};
@@ -126,6 +126,7 @@ fn a_quota_below_the_database_size_is_refused_unless_it_loosens_the_current_quot
         (quota(6 * GIB, true, size), true),
         (quota(4 * GIB, true, size), false),
     ] {
+        assert_eq!(consequence(&world.state, &tenant(1), order.quota.unwrap()).is_none(), is_accepted);
         match is_accepted {
             true => set(&mut world, order).unwrap(),
             false => assert_refused(set(&mut world, order), "on group vn-1 has 5.0 GiB already"),

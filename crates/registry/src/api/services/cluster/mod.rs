@@ -5,6 +5,7 @@ pub(crate) mod save_snapshot;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::access::principal::{JoinKind, NodeAddresses};
+use reeve_domain::consequence::Kind;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, NodeId, Refusal, Versions};
 use reeve_proto::error::{self, Reason};
@@ -113,7 +114,8 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::QuorumAtRisk, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let node = node_id("node_id", wire.node_id)?;
         let (state, consensus) = (self.ctx.state(), &self.ctx.node.consensus);
@@ -136,11 +138,18 @@ impl ClusterService for ClusterHandler {
             true => None,
             false => Some(self.ctx.removal_permit(&call).await?),
         };
+        let mut risk = None;
         // Skip the check if the node is already gone, so that a retry gets the original response.
         if self.ctx.state().nodes.contains_key(&node) {
-            may_leave(&consensus.voters_now(), node.0, wire.force).map_err(stays)?;
+            let voters = consensus.voters_now();
+            // A real call is refused here, because programs rely on the reason `QUORUM_AT_RISK`.
+            let force = wire.validate_only || call.accepts(Kind::QuorumAtRisk);
+            may_leave(&voters, node.0, force).map_err(stays)?;
+            risk = may_leave(&voters, node.0, false)
+                .err()
+                .map(|why| Kind::QuorumAtRisk.because(why.to_string()));
         }
-        let intent = Intent::new(Command::RemoveNode { node }).once(key);
+        let intent = Intent::new(Command::RemoveNode { node }).once(key).with_consequences(risk);
         match removal_permit {
             Some(removal_permit) => {
                 self.ctx.propose_with_permit(&call, permit, intent, &removal_permit).await?

@@ -141,7 +141,7 @@ pub const VERBS: &[Verb] = &[
     verb("db-login revoke", Destroys, ITEM),
     verb("service-file", FetchesPasswords, NO_RESULT),
     verb("pgbouncer-ini", FetchesPasswords, NO_RESULT),
-    verb("pool", FetchesPasswords, NO_RESULT),
+    verb("pool", FetchesPasswords, NO_RESULT).accepts(&[Kind::PlainText]),
     verb("op ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("op get", Reads, ITEM).aliases(&["show"]).columns(),
     verb("op watch", Reads, LIST_OR_ITEM),

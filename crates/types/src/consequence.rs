@@ -46,6 +46,7 @@ kinds! {
     QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
     Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";
     Unencrypted: "unencrypted", "force", "Data stays on members that do not meet a new requirement of encryption";
+    PlainText: "plain_text", "allow-plain-text", "Tenants' rows cross the network without TLS";
 }
 
 impl Kind {

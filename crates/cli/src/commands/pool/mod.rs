@@ -19,6 +19,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use reeve_proto::review::{Consequence, Kind};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::process::Installation;
@@ -85,6 +86,7 @@ enum Mode {
 
 pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     restart_without_libpq_variables()?;
+    session.check_consequences(plain_text(args.listen, &args.settings).as_slice(), false)?;
     let password = password(&args)?;
     let installation = Installation::prepare(&args, &password)?;
     // Ignore SIGHUP. Operators may send it to make PgBouncer reload, but the pool already reloads PgBouncer when
@@ -98,10 +100,6 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     };
     let session = from_environment.as_ref().unwrap_or(session);
     let file = installation.write_empty_tenants_file(&session.endpoints()?.1.roots_pem())?;
-    if !args.listen.ip().is_loopback() && !args.settings.iter().any(|(name, _)| name == "client_tls_sslmode")
-    {
-        session.complain("warning: other machines connect without TLS; see PgBouncer's client_tls_sslmode");
-    }
     let plan = ConfigFileArgs {
         file,
         tenants: args.tenants.iter().map(|name| name.to_lowercase()).collect(),
@@ -126,6 +124,17 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     writer.release_passwords().await;
     renewal.abort();
     ended
+}
+
+/// The consequence of serving other machines without a choice of `client_tls_sslmode`.
+fn plain_text(listen: SocketAddr, settings: &[(String, String)]) -> Option<Consequence> {
+    let is_chosen = settings.iter().any(|(name, _)| name == "client_tls_sslmode");
+    (!listen.ip().is_loopback() && !is_chosen).then(|| {
+        let why = format!(
+            "other machines would connect to {listen} without TLS, because client_tls_sslmode is not set"
+        );
+        Kind::PlainText.because(why)
+    })
 }
 
 /// Re-executes this program without the `PG*` variables, which are meant for the application. Otherwise sqlx would use
@@ -169,4 +178,17 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
         Err(_) => text.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6)),
     };
     address.filter(|address| address.port() != 0).ok_or_else(|| "write a port, or HOST:PORT".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serving_other_machines_is_a_consequence_unless_tls_is_configured() {
+        let tls = [("client_tls_sslmode".to_owned(), "require".to_owned())];
+        assert!(plain_text("0.0.0.0:6432".parse().unwrap(), &[]).is_some());
+        assert!(plain_text("0.0.0.0:6432".parse().unwrap(), &tls).is_none());
+        assert!(plain_text("[::1]:6432".parse().unwrap(), &[]).is_none());
+    }
 }

@@ -51,6 +51,13 @@ kinds! {
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
     UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
     SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
+    Offline: "offline", "offline", "A tenant cannot write while it is moved";
+    OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
+    QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
+    QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
+    Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";
+    Unencrypted: "unencrypted", "force", "Data stays on members that do not meet a new requirement of encryption";
+    PlainText: "plain_text", "allow-plain-text", "Tenants' rows cross the network without TLS";
 }
 
 impl Kind {

@@ -59,7 +59,7 @@ idle_agent() {
 
 onboard() {
     echo "== $1 more tenants, $2 at once"
-    reeve bench onboard --region vn --tenants "$1" --at-once "$2" --keep
+    reeve bench onboard --region vn --channel ehr --tenants "$1" --at-once "$2" --keep
 }
 
 connect() {

@@ -111,7 +111,8 @@ MOVES = Page(
     "docs/guides/moving-tenants.md",
     has_shell_blocks=True,
     prepare=tuple(
-        f"reeve tenant create {slug} --region vn --allow-region eu,sg" for slug in ("cho-ray", "bach-mai", "tu-du")
+        f"reeve tenant create {slug} --region vn --allow-region eu,sg --channel ehr"
+        for slug in ("cho-ray", "bach-mai", "tu-du")
     ),
     # `reeve dev` has one group in each region.
     values={"--to vn-2": "--to sg-1", "drain vn-1": "drain vn-1 --to sg"},

@@ -69,7 +69,8 @@ pub use reeve_proto::values::{BadField, time};
 pub use refusal::{reason, refusal};
 pub use resolution::{resolution, state as tenant_state};
 pub use schema::{
-    chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary, template_from_wire,
+    chunk_hashes_from_wire, default_channels, push_from_wire, schema_channel, schema_summary,
+    template_from_wire,
 };
 pub use tenant::{
     DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, reclaimed_from_wire,

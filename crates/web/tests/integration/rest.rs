@@ -122,6 +122,7 @@ async fn newman_runs_a_tenants_life(admin: &Rest, dir: &std::path::Path) -> Resu
         .arg(&report);
     newman.args(["--env-var", &format!("baseUrl={}", admin.url)]);
     newman.args(["--env-var", &format!("token={}", admin.token)]);
+    newman.args(["--env-var", "channel=ehr"]);
     println!("{}", fixture::run(&mut newman).await?);
     let report: Value = serde_json::from_slice(&std::fs::read(report)?)?;
     let last = report["run"]["executions"].as_array().and_then(|all| all.last());

@@ -82,28 +82,35 @@ fn folders() -> impl Iterator<Item = CliCase> {
 fn table(world: &TestFleet) -> Vec<CliCase> {
     let create = |more: &[&str], code, expected_text: &[&'static str]| {
         let mut words = vec!["tenant", "create", "da-nang", "--region", "vn"];
+        if !more.contains(&"--channel") {
+            words.extend(["--channel", "ehr"]);
+        }
         words.extend(more);
         row(&words, code, expected_text)
     };
     let operation = world.operation.as_str();
     vec![
-        row(&["tenant", "create", "Chợ Rẫy", "--region", "vn"], USAGE, &["slug", "BAD_FIELD"]),
         row(
-            &["tenant", "create", "cho-ray", "--region", "vn"],
+            &["tenant", "create", "Chợ Rẫy", "--region", "vn", "--channel", "ehr"],
+            USAGE,
+            &["slug", "BAD_FIELD"],
+        ),
+        row(
+            &["tenant", "create", "cho-ray", "--region", "vn", "--channel", "ehr"],
             CONFLICT,
             &["cho-ray already exists", "field: slug", "CLAIM_TAKEN"],
         ),
         row(
-            &["tenant", "create", "da-nang", "--region", "mars"],
+            &["tenant", "create", "da-nang", "--region", "mars", "--channel", "ehr"],
             NOT_FOUND,
             &["mars", "field: --region", "REGION_UNKNOWN"],
         ),
         row(
-            &["tenant", "create", "da-nang", "--region", "eu"],
+            &["tenant", "create", "da-nang", "--region", "eu", "--channel", "ehr"],
             CONFLICT,
             &["eu", "field: --region", "NO_CAPACITY"],
         ),
-        row(&["tenant", "create", "da-nang", "--region", "A!"], USAGE, &["--region: "]),
+        row(&["tenant", "create", "da-nang", "--region", "A!", "--channel", "ehr"], USAGE, &["--region: "]),
         create(
             &["--domain", "cho-ray.example"],
             CONFLICT,

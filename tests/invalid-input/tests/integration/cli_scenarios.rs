@@ -89,7 +89,7 @@ fn much() -> [(&'static str, CliCase); 2] {
         (
             "labels that exceed the request size limit",
             with(
-                &["tenant", "create", "da-nang", "--region", "vn"],
+                &["tenant", "create", "da-nang", "--region", "vn", "--channel", "ehr"],
                 &labels,
                 &["request: ", "limits.request_bytes", "BAD_FIELD"],
             ),

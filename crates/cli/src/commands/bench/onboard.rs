@@ -18,6 +18,7 @@ use tonic::{Code, Request, Status};
 
 use super::at_least_one;
 use super::latency_table::{Row, note, shown};
+use crate::commands::tenant::default_channel;
 use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
 use crate::session::Session;
@@ -39,8 +40,8 @@ pub struct OnboardArgs {
     /// Home region of the tenants
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// Schema channel of the tenants
-    #[arg(long, default_value = "ehr", value_name = "NAME")]
+    /// Schema channel of the tenants. The default is the only pushed channel
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
     channel: String,
     /// Number of tenants
     #[arg(long, default_value_t = 200, value_parser = at_least_one, value_name = "N")]
@@ -100,7 +101,10 @@ impl Show for Report {
 }
 
 /// Creates the tenants, and then deletes them unless `--keep` is given.
-pub async fn run(plan: OnboardArgs, session: &Session) -> Result<Report, Failure> {
+pub async fn run(mut plan: OnboardArgs, session: &Session) -> Result<Report, Failure> {
+    if plan.channel.is_empty() {
+        plan.channel = default_channel::for_new_tenant(session).await?;
+    }
     let api = session.api()?;
     // A suffix per run keeps the slugs unique, and lets the user find the tenants after an interruption.
     let run = reeve_client::request_id().replace('-', "");

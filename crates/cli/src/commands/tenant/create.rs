@@ -39,7 +39,7 @@ pub struct Create {
     /// Token (JWT) subjects that route to this tenant
     #[arg(long, value_name = "ISSUER|SUBJECT")]
     subject: Vec<String>,
-    /// Schema channel: the set of migrations to apply. The default is ehr if it exists, and otherwise the only channel
+    /// Schema channel: the set of migrations to apply. The default is the only pushed channel
     #[arg(long, visible_alias = "schema", value_name = "NAME")]
     channel: Option<String>,
     /// Schema version, as a number or, for a pushed channel, a name such as V3. The default is the newest version
@@ -122,8 +122,9 @@ impl Create {
         Ok(())
     }
 
+    /// Empty if `--channel` was not given, until [`Create::choose_channel`] has run.
     pub fn channel(&self) -> &str {
-        self.channel.as_deref().unwrap_or(default_channel::PREFERRED)
+        self.channel.as_deref().unwrap_or_default()
     }
 
     /// Resolves `--schema-version` to a version number.

@@ -8,7 +8,7 @@ mod apply;
 pub(crate) mod copies;
 pub(crate) mod create;
 mod databases;
-mod default_channel;
+pub(crate) mod default_channel;
 mod delete;
 mod errors;
 pub(crate) mod export;

@@ -314,11 +314,15 @@ fn a_failed_tenant_does_not_stop_the_others(lists: &Lists) -> Result<()> {
     std::fs::write(broken.path().join("001_broken.sql"), "SELECT * FROM missing;\n")?;
     expect(&lists.admin, &format!("schema push broken {} --no-trial", broken.path().display()), 0, &[])?;
     let parts = ["1 created, 0 updated, 0 unchanged, 1 failed", "row 2: op_", "\"missing\" does not exist"];
-    lists.apply("mixed.csv", "slug,region,channel\nbad,vn,broken\ngood,vn,\n", 8, &parts).map(drop)
+    // With two pushed channels there is no default, although one of them is named like the sample schema.
+    let mixed = lists.command("mixed.csv", "slug,region,channel\nbad,vn,broken\ngood,vn,\n")?;
+    expect(&lists.admin, &mixed, 2, &["row 3: a new tenant needs a channel"])?;
+    expect(&lists.admin, "tenant create good --region vn", 2, &["several: broken, ehr", "--channel"])?;
+    expect(&lists.admin, &format!("{mixed} --channel ehr"), 8, &parts).map(drop)
 }
 
 async fn an_interrupted_run_is_finished_by_the_next(fleet: &Fleet, lists: &Lists<'_>) -> Result<()> {
-    let command = lists.command("late.csv", "slug\nlate\n")? + " --region vn";
+    let command = lists.command("late.csv", "slug\nlate\n")? + " --region vn --channel ehr";
     fleet.agent("vn-1")?.pause();
     let terminal = Terminal::run(100, &mut lists.admin.command(&command))?;
     terminal.wait_for("0/1 tenants")?;

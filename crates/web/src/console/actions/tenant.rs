@@ -14,9 +14,6 @@ use crate::console::markup::text;
 use crate::console::pages::{groups, tenant};
 use crate::console::visit::{Visit, change, local, read};
 
-/// The default of `reeve tenant create --channel`.
-const DEFAULT_CHANNEL: &str = "ehr";
-
 /// A dialog about a tenant. Its Cancel button returns to the first tab of the tenant's page.
 pub(super) fn about(tenant: &v1::Tenant, title: String, effect: String, verb: String) -> Dialog {
     Dialog {
@@ -51,7 +48,15 @@ impl Change for Create {
         let schemas = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await;
         // If the channels cannot be listed, the form shows a text field for the channel instead of a drop-down list.
         let schemas = schemas.map(|response| response.into_inner().schemas).unwrap_or_default();
-        let channels = schemas.into_iter().map(|schema| (schema.name.clone(), schema.name)).collect();
+        let defaults = reeve_convert::default_channels(&schemas);
+        let (default_channel, no_channel) = match defaults.as_slice() {
+            [] => ("", None),
+            [only] => (only.as_str(), None),
+            // Without an empty choice, the browser would select the first channel.
+            _ => ("", Some((String::new(), visit.t("Choose a channel")))),
+        };
+        let channels = schemas.into_iter().map(|schema| (schema.name.clone(), schema.name));
+        let channels = no_channel.into_iter().chain(channels).collect();
         let classes = vec![
             ("shared".to_owned(), visit.t("Shares a server with other tenants")),
             ("dedicated".to_owned(), visit.t("Has a server to itself")),
@@ -69,7 +74,7 @@ impl Change for Create {
                 Field::select(
                     "channel",
                     visit.t("Schema channel"),
-                    visit.field_or("channel", DEFAULT_CHANNEL),
+                    visit.field_or("channel", default_channel),
                     channels,
                 ),
                 Field::select("class", visit.t("Class"), visit.field("class"), classes),

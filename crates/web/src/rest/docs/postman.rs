@@ -32,7 +32,7 @@ pub fn postman_collection() -> Json {
         ("token", ""),
         ("tenant", "postman-clinic"),
         ("region", "vn"),
-        ("channel", "ehr"),
+        ("channel", ""),
     ];
     json!({
         "info": {

@@ -98,7 +98,7 @@ async fn question(args: &Adopt, session: &Session) -> Result<v1::GetAdoptionPlan
     };
     let channel = match &args.channel {
         Some(channel) => Ok(channel.clone()),
-        None => only_channel(session).await,
+        None => default_channel::for_new_tenant(session).await,
     };
     let channel = match channel {
         Err(failure)
@@ -130,16 +130,6 @@ async fn only_external_group(session: &Session) -> Result<String, Failure> {
             Err(Failure::usage(what, format!("there are several: {}", names.join(", ")))
                 .fix("add --group NAME"))
         }
-    }
-}
-
-/// The only pushed channel, or else the only channel. The agents of `reeve dev` have example channels as folders.
-async fn only_channel(session: &Session) -> Result<String, Failure> {
-    let mut pushed = schema::list(session).await?.schemas;
-    pushed.retain(|channel| channel.pushed);
-    match pushed.as_slice() {
-        [channel] => Ok(channel.name.clone()),
-        _ => default_channel::for_existing_database(session).await,
     }
 }
 

@@ -51,8 +51,7 @@ pub struct Apply {
     /// Home region for a new tenant if its row has no region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Schema channel for a new tenant if its row has no channel. The default is ehr if it exists, and otherwise
-    /// the only channel
+    /// Schema channel for a new tenant if its row has no channel. The default is the only pushed channel
     #[arg(long, value_name = "NAME")]
     channel: Option<String>,
     #[command(flatten)]

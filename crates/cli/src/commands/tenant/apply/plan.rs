@@ -170,7 +170,8 @@ async fn create_request(
     let home =
         home.ok_or_else(|| Failure::usage("a new tenant needs a region; fill it in, or pass --region", ""))?;
     let channel = entry.channel.as_deref().or(args.channel.as_deref());
-    let channel = channel.unwrap_or(crate::commands::tenant::default_channel::PREFERRED);
+    let channel = channel
+        .ok_or_else(|| Failure::usage("a new tenant needs a channel; fill it in, or pass --channel", ""))?;
     let version = entry.schema_version.as_deref().unwrap_or("0");
     Ok(v1::CreateTenantRequest {
         slug: entry.slug.clone(),

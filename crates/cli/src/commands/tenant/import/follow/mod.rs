@@ -67,8 +67,8 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     let version = signals.or(async { Ok::<_, Failure>(session.cluster_version().await.ok()) }).await?;
     let origin = address.origin();
     signals.or(recover::wait_for_earlier(&import.create.slug, import.label(), &origin, session)).await?;
-    signals.or(check_order(import, version, session)).await?;
     signals.or(import.create.choose_channel(session)).await?;
+    signals.or(check_order(import, version, session)).await?;
     let channel = import.channel(session).await;
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;

@@ -9,6 +9,7 @@ use reeve_domain::backup::restore::{Loaded, Purpose, Restore, Source, difference
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::wal_archive::deleted_tenants;
 use reeve_domain::backup::{self, BackupRef, deleted};
+use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::machine::operation::{Goal, StepResult, Task};
 use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::slot_name;
@@ -21,7 +22,7 @@ use reeve_domain::values::Slug;
 use reeve_domain::{Operation, Stamp, State, TenantId};
 
 use crate::text::plain;
-use crate::{BadField, handover, line, mask, migration, online, time, wal_archive};
+use crate::{BadField, handover, line, mask, migration, online, sequences, time, wal_archive};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
@@ -129,6 +130,15 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         }
         (Task::TrialLoad(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::MoveBack(task), Goal::CompareBackup) => Input::CompareBackup(backup_ref(&task.backup)),
+        (Task::MoveBack(_), Goal::FreezeWrites) if state.cluster.version >= RELEASE_0_5 => {
+            Input::ReadSequences(v1::ReadSequences {})
+        }
+        (Task::MoveBack(task), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: staged(),
+            keep_as: backup::kept_database(&operation.tenant, &operation.id),
+            sequences: task.sequences.iter().map(sequences::position).collect(),
+            ..Default::default()
+        }),
         (Task::MoveBack(task), _) => arrival_input(operation, &task.backup, task.accept_differences, goal)?,
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
@@ -232,14 +242,15 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         (_, Goal::LoadDatabase) => {
             accepting(restore.accept_differences, load_backup(staged, operation.backups().first()?))
         }
-        (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
-            database: kept.name.clone(),
+        (source, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: match source {
+                Source::Kept(kept) => kept.name.clone(),
+                _ => staged,
+            },
             keep_as,
-            streams: Vec::new(),
+            advance_sequences: restore.purpose == Purpose::Replace,
+            ..Default::default()
         }),
-        (_, Goal::SwapDatabase) => {
-            Input::SwapDatabase(v1::SwapDatabase { database: staged, keep_as, streams: Vec::new() })
-        }
         (_, Goal::DropSideDatabase) => {
             Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] })
         }
@@ -319,7 +330,7 @@ fn arrival_input(
     Some(match goal {
         Goal::LoadDatabase => accepting(accept_differences, load_backup(database, source)),
         Goal::SwapDatabase => {
-            Input::SwapDatabase(v1::SwapDatabase { database, keep_as, streams: Vec::new() })
+            Input::SwapDatabase(v1::SwapDatabase { database, keep_as, ..Default::default() })
         }
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
         Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] }),
@@ -409,6 +420,9 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             })
         }
         v1::step_report::Result::StreamsMarked(marks) => handover::marks_from_wire(&marks),
+        v1::step_report::Result::SequencesRead(read) => {
+            StepResult::SequencesRead(read.sequences.iter().map(sequences::position_from_wire).collect())
+        }
         v1::step_report::Result::DatabaseTakenOver(taken) => {
             StepResult::DatabaseTakenOver(super::adoption::taken_over_from_wire(taken)?)
         }

@@ -20,6 +20,7 @@ use reeve_proto::v1::MovedStream;
 use reeve_proto::v1::step_order::Input;
 use tokio::time::Instant;
 
+use super::backup::sequences;
 use super::{Context, database, hba, roles};
 use crate::cdc::departure::Departure;
 use crate::hosting::{Hosting, MAY_END, disable};
@@ -52,7 +53,8 @@ const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN
 /// The schemas on which the agent's account can grant privileges.
 const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
 
-/// The step `freeze_writes`. Also marks the end of the tenant's changes for its change streams.
+/// The step `freeze_writes`. In a move, it also marks the end of the tenant's changes for its change streams. In a
+/// move back, it reports the tenant's sequences.
 pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     let (departure, streams) =
         (Departure::new(context.hosting.server(), &context.tenant.id), streams(context));
@@ -62,6 +64,9 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
         false => Vec::new(),
     };
     let outcome = refuse_writes(context).await?;
+    if matches!(context.input, Some(Input::ReadSequences(_))) {
+        return sequences::report(context, outcome).await;
+    }
     departure.mark_end(streams, &current).await?;
     Ok(departure.report(outcome))
 }

@@ -15,6 +15,7 @@ pub mod dump;
 pub mod masked;
 pub mod program;
 pub mod restore;
+pub mod sequences;
 pub mod shortened;
 pub mod side;
 pub mod template;

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_pki::relay;
@@ -376,6 +377,21 @@ impl Server {
         self.run_ending_blockers(database, self.transaction(statements)).await
     }
 
+    /// Like `execute_ending_blockers` in the database `postgres`, but runs `work` at the same time, and commits only
+    /// once `work` has succeeded.
+    pub async fn execute_ending_blockers_during(
+        &self,
+        statements: &[Statement],
+        work: BoxFuture<'_, Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let mut session = self.acquire("postgres").await.map_err(Error::of_login)?;
+        let script = self.open_transaction(statements);
+        tokio::try_join!(self.run_script_ending_blockers(&mut session, "postgres", script), work)?;
+        sqlx::raw_sql("COMMIT").execute(&mut session).await?;
+        self.release("postgres", session).await;
+        Ok(())
+    }
+
     /// Runs one statement that cannot run in a transaction, such as CREATE DATABASE.
     pub async fn execute_outside_transaction(&self, statement: Statement) -> Result<(), Error> {
         self.run("postgres", statement).await
@@ -396,28 +412,40 @@ impl Server {
         Ok(())
     }
 
-    /// Runs a script, and terminates the sessions that block it. Otherwise any tenant could block the script
-    /// indefinitely. A session can lock another tenant's database or role just by naming it in a statement.
     async fn run_ending_blockers(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await.map_err(Error::of_login)?;
-        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
-        let end = if self.is_shared() { END_OUR_BLOCKERS } else { END_BLOCKERS };
-        {
-            let mut execution = pin!(self.run_script(&mut session, database, script));
-            loop {
-                tokio::select! {
-                    result = &mut execution => break result?,
-                    () = tokio::time::sleep(POLL_INTERVAL) => {
-                        sqlx::query(self.fill(end)).bind(pid).execute(self).await?;
-                    }
-                }
-            }
-        }
+        self.run_script_ending_blockers(&mut session, database, script).await?;
         self.release(database, session).await;
         Ok(())
     }
 
+    /// Runs a script, and terminates the sessions that block it. Otherwise any tenant could block the script
+    /// indefinitely. A session can lock another tenant's database or role just by naming it in a statement.
+    async fn run_script_ending_blockers(
+        &self,
+        session: &mut PgConnection,
+        database: &str,
+        script: String,
+    ) -> Result<(), Error> {
+        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut *session).await?;
+        let end = if self.is_shared() { END_OUR_BLOCKERS } else { END_BLOCKERS };
+        let mut execution = pin!(self.run_script(session, database, script));
+        loop {
+            tokio::select! {
+                result = &mut execution => return result,
+                () = tokio::time::sleep(POLL_INTERVAL) => {
+                    sqlx::query(self.fill(end)).bind(pid).execute(self).await?;
+                }
+            }
+        }
+    }
+
     fn transaction(&self, statements: &[Statement]) -> String {
+        self.open_transaction(statements) + "COMMIT"
+    }
+
+    /// A transaction's script without its `COMMIT`.
+    fn open_transaction(&self, statements: &[Statement]) -> String {
         let mut script = String::from("BEGIN; ");
         if self.capabilities().has(Capability::LogSettings) {
             script.push_str("SET LOCAL log_min_error_statement = 'panic'; ");
@@ -430,7 +458,6 @@ impl Server {
             script.push_str(statement);
             script.push_str(";\n");
         }
-        script.push_str("COMMIT");
         script
     }
 

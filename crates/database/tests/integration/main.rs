@@ -38,5 +38,6 @@ mod logins;
 mod migrations;
 mod move_source;
 mod provision;
+mod sequences;
 mod shared;
 mod write_blocks;

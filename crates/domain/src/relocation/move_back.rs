@@ -11,8 +11,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::backup::restore::differences::Accept;
+use crate::backup::restore::sequences::Sequence;
 use crate::backup::restore::{differences, window};
 use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, policy, take};
+use crate::cluster::version::RELEASE_0_5;
 use crate::group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
@@ -49,6 +51,9 @@ pub struct MoveBack {
     pub schema_version: u32,
     pub schema_checksum: String,
     pub accept_differences: Accept,
+    /// The sequences on the current group, from the freeze until the swap. The loaded database advances to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sequences: Vec<Sequence>,
 }
 
 /// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
@@ -78,27 +83,33 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         schema_version: kept.schema_version,
         schema_checksum: kept.schema_checksum.clone(),
         accept_differences: order.accept_differences,
+        sequences: Vec::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);
     // Undoing the `create_database` step drops the database that the move left behind. Load the backup before that
     // step, so that a damaged backup fails the operation while that database is still safe.
-    let steps = [
+    let load: &[(Goal, &Name)] = &[
         (Goal::CreateRoles, former),
         (Goal::LoadDatabase, former),
         (Goal::CreateDatabase, former),
         (Goal::OpenDoors, former),
-        (Goal::SwapDatabase, former),
-        (Goal::Probe, former),
-        (Goal::Audit, former),
-        (Goal::FreezeWrites, present),
-        (Goal::CompareBackup, present),
+    ];
+    let freeze: &[(Goal, &Name)] = &[(Goal::FreezeWrites, present), (Goal::CompareBackup, present)];
+    let swap: &[(Goal, &Name)] =
+        &[(Goal::SwapDatabase, former), (Goal::Probe, former), (Goal::Audit, former)];
+    let switch: &[(Goal, &Name)] = &[
         (Goal::SwitchGroup, former),
         (Goal::CloseDoors, present),
         (Goal::RetireDatabase, present),
         (Goal::DropRoles, present),
         (Goal::DropSideDatabase, former),
     ];
+    // The swap needs the sequences that the freeze reports.
+    let steps = match state.cluster.version >= RELEASE_0_5 {
+        true => [load, freeze, swap, switch].concat(),
+        false => [load, swap, freeze, switch].concat(),
+    };
     let steps = steps
         .into_iter()
         .filter(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup)
@@ -153,8 +164,14 @@ impl Workflow for MoveBack {
         state: &mut State,
         at: Stamp,
         operation: &Operation,
-        _result: Option<StepResult>,
+        result: Option<StepResult>,
     ) -> Result<(), Refusal> {
+        match result {
+            Some(StepResult::SequencesRead(sequences)) => self.sequences = sequences,
+            // Only this step lies between the freeze and the swap. An ended operation must not keep the long list.
+            _ if operation.is_running(Goal::CompareBackup) => {}
+            _ => self.sequences.clear(),
+        }
         if !operation.is_running(Goal::SwitchGroup) {
             return Ok(());
         }

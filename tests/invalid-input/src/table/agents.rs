@@ -136,6 +136,7 @@ fn report() -> RpcSpec {
             ("report.database_taken_over.*", ANY),
             ("report.source_closed.*", ANY),
             ("report.streams_marked.*", ANY),
+            ("report.sequences_read.*", ANY),
         ],
     }
 }

@@ -13,6 +13,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
 
+use super::sequences::{self, Handover};
 use crate::hosting::{Hosting, MAY_END};
 use crate::steps::{Context, database};
 
@@ -47,7 +48,8 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     // This comes before the empty database below is created, because it copies from the tenant's database if it exists.
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let name = hosting.server().database(tenant);
-    if oid(hosting, &name).await?.is_none() {
+    let is_lost = oid(hosting, &name).await?.is_none();
+    if is_lost {
         // The tenant's database was lost. Create an empty database in its place, which the swap renames to `keep_as`.
         // If the step runs again, the check above needs a database named `keep_as` to detect that the swap is done.
         create_empty(context).await?;
@@ -58,6 +60,12 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         tracing::warn!(%error, "cannot remove the objects of change streams from the database that is being replaced");
     }
     let outgoing = oid(hosting, &name).await?;
+    let mut handover = match order.advance_sequences {
+        true => Handover::open(context, incoming.name(), is_lost).await?,
+        false => Handover::default(),
+    };
+    let left_out = sequences::advance(hosting.server(), incoming.name(), &order.sequences).await?;
+    handover.warnings.extend(left_out);
 
     let (live, incoming, kept) = (quoted(&name), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the existing sessions to end.
@@ -77,16 +85,18 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     };
     statements.extend(comment);
     statements.extend(renames);
-    let began = Instant::now();
+    let (began, spared) = (Instant::now(), handover.pids.clone());
+    let swap = hosting.server().execute_ending_blockers_during(&statements, Box::pin(handover.run(context)));
     tokio::select! {
-        swapped = hosting.server().execute_ending_blockers("postgres", &statements) => swapped?,
-        never = end_sessions(context, outgoing, &order.database) => match never {},
+        swapped = swap => swapped?,
+        never = end_sessions(context, outgoing, &order.database, &spared) => match never {},
     }
-    Ok(Outcome::Done(Proof::of(format!(
+    let proof = Proof::of(format!(
         "swapped in {} ms; the replaced database is {}",
         began.elapsed().as_millis(),
         order.keep_as
-    ))))
+    ));
+    Ok(Outcome::Done(proof.with_warnings(&handover.warnings)))
 }
 
 /// Creates an empty database in place of the tenant's lost one. It does not count as ready, so that undoing the restore
@@ -106,11 +116,16 @@ async fn create_empty(context: &Context<'_>) -> Result<(), Error> {
 ///
 /// The outgoing database is matched by OID, because the incoming database takes over its name. Matching by name would
 /// also end the sessions that connect after the swap.
-async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &str) -> Infallible {
+async fn end_sessions(
+    context: &Context<'_>,
+    outgoing: Option<i64>,
+    incoming: &str,
+    spared: &[i32],
+) -> Infallible {
     let (hosting, logins) = (context.hosting, closing::logins_of(&context.tenant.id));
     let query = format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-         WHERE (datid::bigint = $1 OR datname = $2 AND usename !~ $3) AND {MAY_END}"
+         WHERE (datid::bigint = $1 OR datname = $2 AND usename !~ $3) AND pid <> ALL ($4) AND {MAY_END}"
     );
     loop {
         // Ignore a failure: if sessions remain, the rename fails and reports that.
@@ -118,6 +133,7 @@ async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &s
             .bind(outgoing)
             .bind(incoming)
             .bind(&logins)
+            .bind(spared)
             .execute(hosting.server())
             .await;
         tokio::time::sleep(TERMINATE_EVERY).await;

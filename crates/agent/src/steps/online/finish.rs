@@ -33,7 +33,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let renames = SwapDatabase {
         database: order.database.clone(),
         keep_as: order.keep_as.clone(),
-        streams: Vec::new(),
+        ..Default::default()
     };
     let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = swap::swap(context, &renames).await?;
     login::remove(&side).await?;

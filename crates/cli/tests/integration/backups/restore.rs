@@ -6,6 +6,7 @@ use reeve_client::v1::backup::Kind;
 use super::fixture::Hospitals;
 
 const PUBLIC_CAN_CONNECT: &str = "SELECT has_database_privilege('public', current_database(), 'CONNECT')";
+const LAST_ID: &str = "SELECT max(id) FROM patient";
 
 pub async fn needs_a_store(app: &Hospitals<'_>) -> Result<()> {
     app.expect("backup create hue", 3, &["reeve backup store add"])?;
@@ -25,6 +26,7 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     app.expect("tenant status hue", 0, &["drill", "passed in"])?;
     app.expect_side_databases(0, 0).await?;
 
+    app.admit("hue", 50).await?;
     app.sql("hue", "DELETE FROM patient WHERE id > 10").await?;
     let after = app.digest("hue").await?;
     app.expect("restore hue --backup latest", 2, &["--confirm"])?;
@@ -38,10 +40,13 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("vinh", &neighbour).await?;
     app.expect_side_databases(0, 1).await?;
     is_usable_and_isolated(app, "hue").await?;
+    // The replaced database had issued 150 ids, and one more in the transaction that the swap ended.
+    app.expect_sql("hue", LAST_ID, "152").await?;
 
     app.expect("restore undo hue --confirm hue", 0, &[])?;
     app.expect_digest("hue", &after).await?;
     app.admit("hue", 1).await?;
+    app.expect_sql("hue", LAST_ID, "153").await?;
     app.expect("restore discard hue --confirm hue", 0, &[])?;
     app.expect("restore undo hue --confirm hue", 4, &["no replaced database"])?;
     app.expect_side_databases(0, 0).await

@@ -82,6 +82,14 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
     external.fleet.shutdown().await
 }
 
+/// Takes the next id of a patient of `hue`, and checks that it is higher than the last one that was issued.
+async fn expect_new_id(app: &Channel<'_>, issued: i64) -> Result<()> {
+    let next = sqlx::query_scalar("SELECT nextval(pg_get_serial_sequence('patient', 'id'))");
+    let next: i64 = next.fetch_one(&app.pool("hue").await?).await?;
+    ensure!(next > issued, "id {next} was issued again");
+    Ok(())
+}
+
 async fn copies(external: &External) -> Result<()> {
     let app = external.app(&["hue"]).await?;
     // Turn scheduled backups off, so that `--backup latest` always selects the backup that this test creates.
@@ -100,8 +108,10 @@ async fn copies(external: &External) -> Result<()> {
     let restored = app.expect("restore hue --backup latest --confirm hue", 0, &[refreshed])?;
     ensure!(!restored.contains("amcheck passed on 0"), "{restored}");
     expect_names(&app, "hue", "An").await?;
+    expect_new_id(&app, 2).await?;
     app.expect("restore undo hue --confirm hue", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;
+    expect_new_id(&app, 3).await?;
 
     let login = kept_login(&app, "hue").await?;
     app.expect("tenant suspend hue", 0, &[])?;
@@ -163,12 +173,14 @@ async fn moves(superuser: bool) -> Result<()> {
 
     app.expect("tenant move-back hue --confirm hue", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;
+    expect_new_id(&app, 3).await?;
     app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
     app.expect(&format!("tenant move hue --to {GROUP}"), 0, &[])?;
     write(&app, "hue", "Dung").await?;
     ensure!(external.sql("hue", "SELECT count(*) FROM lab.names").await? == "3");
     app.expect("tenant move-back hue --confirm hue", 0, &[])?;
     expect_names(&app, "hue", "An Binh").await?;
+    expect_new_id(&app, 5).await?;
     external.expect_foreign_unchanged().await?;
     drop(app);
     external.fleet.shutdown().await

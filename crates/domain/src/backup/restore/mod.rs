@@ -15,6 +15,7 @@ pub mod differences;
 pub(crate) mod interrupted;
 pub(crate) mod onboarding;
 pub mod reclaim;
+pub mod sequences;
 pub mod window;
 
 use std::fmt;

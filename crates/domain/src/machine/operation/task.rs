@@ -70,6 +70,8 @@ pub enum StepResult {
     SourceClosed(u32),
     /// Positions of the change streams of a moving tenant.
     StreamsMarked(Vec<handover::Mark>),
+    /// The used sequences of a database that refuses writes.
+    SequencesRead(Vec<backup::restore::sequences::Sequence>),
 }
 
 /// How an operation goes on after a step has succeeded.

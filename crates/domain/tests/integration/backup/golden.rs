@@ -3,6 +3,7 @@
 use reeve_domain::backup::deleted::{self, give_up};
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::reclaim::Reclaim;
+use reeve_domain::backup::restore::sequences::Sequence;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
@@ -371,6 +372,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     closed.result = Some(StepResult::SourceClosed(700));
     let mut marked = replaced.clone();
     marked.result = Some(StepResult::StreamsMarked(vec![crate::stream::handover::mark(1, 900)]));
+    let mut read = replaced.clone();
+    let sequence = Sequence { name: "public.a_id_seq".into(), last_value: 7, ..Sequence::default() };
+    read.result = Some(StepResult::SequencesRead(vec![sequence]));
     let mut cleared = replaced.clone();
     cleared.result = Some(StepResult::StatementsCleared);
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
@@ -388,6 +392,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("ReportStep.ArchiveListed", Command::ReportStep(listed)),
         ("ReportStep.SourceClosed", Command::ReportStep(closed)),
         ("ReportStep.StreamsMarked", Command::ReportStep(marked)),
+        ("ReportStep.SequencesRead", Command::ReportStep(read)),
         ("ReportStep.StatementsCleared", Command::ReportStep(cleared)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),

@@ -2,10 +2,11 @@
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::sequences::Sequence;
 use reeve_domain::backup::retention::{self, KeptAs};
 use reeve_domain::group::updates::software::{self, Software};
 use reeve_domain::group::{Facts, ReportMember};
-use reeve_domain::machine::operation::{Goal, Kind, Status};
+use reeve_domain::machine::operation::{Goal, Kind, Outcome, Status, StepResult, Task};
 use reeve_domain::monitoring::alert;
 use reeve_domain::relocation::evacuation::{self, Evacuation, Method, Plan, Progress};
 use reeve_domain::relocation::upgrade::Upgrade;
@@ -225,7 +226,19 @@ fn a_tenant_can_move_back_to_the_older_version_while_its_source_database_is_kept
 
     let back = start_move_back(&mut world, "cho-ray", false).unwrap();
     assert_eq!(world.op(&back).backups()[0].id, moved);
+    // The sequences that the freeze reports are kept for the swap, and no longer.
+    let sequences = |world: &TestCluster| match world.op(&back).task.as_deref() {
+        Some(Task::MoveBack(task)) => task.sequences.len(),
+        other => panic!("{other:?}"),
+    };
+    world.run_until(&back, Goal::FreezeWrites);
+    let mut frozen = world.step_report(&back, Outcome::Done).unwrap();
+    frozen.result = Some(StepResult::SequencesRead(vec![Sequence::default()]));
+    world.say_report(frozen).outcome.unwrap();
+    world.run_until(&back, Goal::SwapDatabase);
+    assert_eq!(sequences(&world), 1);
     assert_eq!(world.finish(&back), Status::Done);
+    assert_eq!(sequences(&world), 0);
     assert_eq!(group_of(&world, 1), "vn-1");
     let kept: Vec<_> = world.catalog(1).kept.iter().map(|kept| kept.group.as_str()).collect();
     assert_eq!(kept, ["vn-1", "vn-2"]);

@@ -1,0 +1,134 @@
+//! Carries the positions of a tenant's sequences into the database that replaces the tenant's database.
+//!
+//! In a restore and its undo, both databases are on this server, and [`Handover`] works during the swap. In a move
+//! back, the positions go through the registry: [`report`] reads them, and [`advance`] sets them.
+
+use reeve_convert::sequences::{position, position_from_wire};
+use reeve_database::backup::sequences;
+use reeve_database::{Error, Server};
+use reeve_domain::backup::restore::sequences::Sequence;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::{SequencePosition, SequencesRead, step_report};
+use sqlx::{Connection, PgConnection};
+
+use crate::steps::Context;
+
+/// From this attempt on, any failure to read the replaced database counts as damage.
+const LAST_ATTEMPTS_FROM: u32 = 3;
+/// A report must fit into one entry of the registry's log. This is enough for about 2,500 sequences.
+const REPORT_BYTES_MAX: usize = 400_000;
+/// The size of a sequence in a report, without its names.
+const POSITION_BYTES: usize = 100;
+
+/// The sessions that carry the positions over during a swap. The default value does nothing.
+#[derive(Default)]
+pub(super) struct Handover {
+    /// In the outgoing and in the incoming database. The renames wait for these sessions to end.
+    sessions: Option<(PgConnection, PgConnection)>,
+    /// The process ids of the sessions, which the swap must not end.
+    pub pids: Vec<i32>,
+    pub warnings: Vec<String>,
+}
+
+impl Handover {
+    pub async fn open(context: &Context<'_>, incoming: &str, is_lost: bool) -> Result<Handover, Error> {
+        let server = context.hosting.server();
+        let opened = match is_lost {
+            true => Err(Error::permanent("TENANT_LOST", "the server has lost it")),
+            false => server.control(&server.database(&context.tenant.id)).await,
+        };
+        let mut outgoing = match opened {
+            Ok(session) => session,
+            Err(error) => {
+                return Ok(Handover { warnings: vec![unreadable(context, error)?], ..Handover::default() });
+            }
+        };
+        let mut incoming = sequences::session(server, incoming).await?;
+        let pids = vec![pid(&mut outgoing).await?, pid(&mut incoming).await?];
+        Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new() })
+    }
+
+    /// Runs at the same time as the renames, which stop the tenant's writes.
+    pub async fn run(&mut self, context: &Context<'_>) -> Result<(), Error> {
+        let Some((mut outgoing, mut incoming)) = self.sessions.take() else {
+            return Ok(());
+        };
+        match read_last(&mut outgoing).await {
+            Ok((replaced, denied)) => {
+                let left_out = sequences::advance(&mut incoming, &replaced).await?;
+                self.warnings.extend(denied.into_iter().chain(left_out));
+            }
+            Err(error) => self.warnings.push(unreadable(context, error)?),
+        }
+        let _ = incoming.close().await;
+        let _ = outgoing.close().await;
+        Ok(())
+    }
+}
+
+async fn pid(session: &mut PgConnection) -> Result<i32, Error> {
+    Ok(sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(session).await?)
+}
+
+async fn read_last(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
+    sequences::wait_until_alone(session).await?;
+    sequences::read(session).await
+}
+
+/// Adds the sequences of the tenant's database to the outcome of the step that has frozen it.
+pub(in crate::steps) async fn report(context: &Context<'_>, frozen: Outcome) -> StepResult {
+    let server = context.hosting.server();
+    let read = match server.control(&server.database(&context.tenant.id)).await {
+        Ok(mut session) => sequences::read(&mut session).await,
+        Err(error) => Err(error),
+    };
+    let (all, warning) = match read {
+        Ok(found) => found,
+        Err(error) => (Vec::new(), Some(unreadable(context, error)?)),
+    };
+    let mut warnings = Vec::from_iter(warning);
+    let (mut sequences, mut bytes) = (Vec::new(), 0);
+    for sequence in all.iter().filter(|one| one.is_used()) {
+        bytes += sequence.name.len() + sequence.column.len() + POSITION_BYTES;
+        if bytes > REPORT_BYTES_MAX {
+            warnings.push(format!(
+                "a move back advances only the oldest {} sequences, so the others may issue ids again",
+                sequences.len()
+            ));
+            break;
+        }
+        sequences.push(position(sequence));
+    }
+    let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = frozen;
+    let result = Some(step_report::Result::SequencesRead(SequencesRead { sequences }));
+    Ok(Outcome::Done(Proof { result, ..proof }.with_warnings(&warnings)))
+}
+
+/// Advances the sequences of a side database to the positions that [`report`] has read. May return a warning.
+pub(super) async fn advance(
+    server: &Server,
+    database: &str,
+    positions: &[SequencePosition],
+) -> Result<Option<String>, Error> {
+    if positions.is_empty() {
+        return Ok(None);
+    }
+    let replaced: Vec<Sequence> = positions.iter().map(position_from_wire).collect();
+    let mut session = server.control(database).await?;
+    let warning = sequences::advance(&mut session, &replaced).await?;
+    let _ = session.close().await;
+    Ok(warning)
+}
+
+/// Turns a failure to read the replaced database into a warning, because replacing a damaged database is its repair.
+/// Returns the error instead if another attempt may succeed.
+fn unreadable(context: &Context<'_>, error: Error) -> Result<String, Error> {
+    // The SQLSTATE class 58 is for missing and unreadable files.
+    let is_damage = error.is_permanent() || error.code().starts_with("58");
+    match is_damage || context.attempt.is_some_and(|(key, _)| key.attempt >= LAST_ATTEMPTS_FROM) {
+        true => Ok(format!(
+            "the replaced database's sequences cannot be read, so its latest ids may be issued again: {error}"
+        )),
+        false => Err(error),
+    }
+}

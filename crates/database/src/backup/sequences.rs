@@ -1,0 +1,115 @@
+//! Reads the sequences of a database that is being replaced, and advances those of the database that replaces it.
+
+use std::time::Duration;
+
+use reeve_domain::backup::restore::sequences::{self, Sequence};
+use reeve_domain::consequence::some_names;
+use sqlx::{PgConnection, Row};
+
+use crate::error::Error;
+use crate::identifiers::{ours, quoted};
+use crate::server::Server;
+
+const LIST: &str = include_str!("sequences.sql");
+const SET: &str = "SELECT count(setval(name::regclass, value, is_called)) \
+    FROM unnest($1::text[], $2::bigint[], $3::boolean[]) AS wanted (name, value, is_called)";
+/// Whether a rename has locked the session's database. New sessions wait for that lock.
+const IS_LOCKED: &str = "SELECT EXISTS (SELECT FROM pg_locks JOIN pg_database d ON d.oid = objid \
+    WHERE locktype = 'object' AND classid = 'pg_database'::regclass AND mode = 'AccessExclusiveLock' AND granted \
+    AND datname = current_database())";
+const IS_ALONE: &str = "SELECT NOT EXISTS (SELECT FROM pg_stat_activity \
+    WHERE datname = current_database() AND pid <> pg_backend_pid())";
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Each sequence stays locked until its transaction ends, and PostgreSQL's lock table is small.
+const BATCH: usize = 200;
+
+/// Opens an admin session, also in a replaced database, which allows no connections.
+pub async fn session(server: &Server, database: &str) -> Result<PgConnection, Error> {
+    let is_open = sqlx::query_scalar("SELECT datallowconn FROM pg_database WHERE datname = $1");
+    let is_open: bool = is_open.bind(database).fetch_one(server).await?;
+    if is_open {
+        return server.control(database).await;
+    }
+    let allow = |is_on: bool| [format!("ALTER DATABASE {} ALLOW_CONNECTIONS {is_on}", quoted(database))];
+    server.execute_ending_blockers("postgres", &allow(true)).await?;
+    let opened = server.control(database).await;
+    server.execute_ending_blockers("postgres", &allow(false)).await?;
+    opened
+}
+
+/// Waits until another session has begun to rename this session's database, and no other session is left in it. From
+/// then on, no sequence changes. The rename waits five seconds for this session to end.
+pub async fn wait_until_alone(session: &mut PgConnection) -> Result<(), Error> {
+    for query in [IS_LOCKED, IS_ALONE] {
+        loop {
+            let holds: bool = sqlx::query_scalar(query).fetch_one(&mut *session).await?;
+            if holds {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the sequences of the session's database. Also returns a warning if the account may not use some of them.
+///
+/// The tenant must be unable to run DDL meanwhile. Otherwise it could replace a sequence with a view, whose functions
+/// would run as the admin account. `pg_sequence_last_value` is safe from that, but returns NULL after
+/// `setval(…, false)`.
+pub async fn read(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
+    let (mut all, mut denied) = (Vec::new(), Vec::<String>::new());
+    for row in sqlx::query(LIST).fetch_all(&mut *session).await? {
+        if !row.try_get::<bool, _>(7)? {
+            denied.push(row.try_get(0)?);
+            continue;
+        }
+        all.push(Sequence {
+            name: row.try_get(0)?,
+            column: row.try_get(1)?,
+            start: row.try_get(2)?,
+            min: row.try_get(3)?,
+            max: row.try_get(4)?,
+            descends: row.try_get(5)?,
+            cycles: row.try_get(6)?,
+            ..Sequence::default()
+        });
+    }
+    for batch in all.chunks_mut(BATCH) {
+        read_positions(session, batch).await?;
+    }
+    let warning = (!denied.is_empty()).then(|| {
+        format!(
+            "Reeve's account may not use these sequences, so their ids may be issued again: {}",
+            some_names(&denied)
+        )
+    });
+    Ok((all, warning))
+}
+
+async fn read_positions(session: &mut PgConnection, batch: &mut [Sequence]) -> Result<(), Error> {
+    let mut script = String::new();
+    for sequence in batch.iter() {
+        script += &format!("SELECT last_value, is_called FROM {};", sequence.name);
+    }
+    let rows = sqlx::raw_sql(ours(script)).fetch_all(session).await?;
+    for (sequence, row) in batch.iter_mut().zip(rows) {
+        sequence.last_value = row.try_get(0)?;
+        sequence.is_called = row.try_get(1)?;
+    }
+    Ok(())
+}
+
+/// Advances the sequences of the session's database to those in `replaced`. The database must not be in use. Returns a
+/// warning if some could not be advanced.
+pub async fn advance(session: &mut PgConnection, replaced: &[Sequence]) -> Result<Option<String>, Error> {
+    let (restored, _) = read(session).await?;
+    let (changed, warning) = sequences::advance(&restored, replaced);
+    for batch in changed.chunks(BATCH) {
+        let names: Vec<String> = batch.iter().map(|one| one.name.clone()).collect();
+        let values: Vec<i64> = batch.iter().map(|one| one.last_value).collect();
+        let are_called: Vec<bool> = batch.iter().map(|one| one.is_called).collect();
+        sqlx::query(SET).bind(names).bind(values).bind(are_called).execute(&mut *session).await?;
+    }
+    Ok(warning)
+}

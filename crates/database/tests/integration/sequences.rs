@@ -1,0 +1,56 @@
+//! Carrying the positions of sequences from one database to another.
+
+use reeve_database::Error;
+use reeve_database::backup::sequences;
+
+use crate::fixture::{Postgres, Tenant, run};
+
+const SCHEMA: &str = r#"CREATE TABLE "Bill; 1" (id int GENERATED ALWAYS AS IDENTITY);
+    CREATE SEQUENCE down INCREMENT -1; CREATE SEQUENCE wheel MAXVALUE 3 CYCLE; CREATE SEQUENCE fixed;"#;
+const NEXT: &str = r#"SELECT concat_ws(' ', nextval('public.patient_id_seq'), nextval('public."Bill; 1_id_seq"'),
+    nextval('public.down'), nextval('public.wheel'), nextval('public.fixed'))"#;
+
+as_both_accounts!(a_closed_database_gets_the_positions_of_another, a_rename_commits_only_after_its_work);
+
+async fn tenant_with(postgres: &Postgres, changes: &str) -> Tenant {
+    let tenant = postgres.tenant_with_patient().await;
+    postgres.migrate(&tenant, "V002__more", &format!("{SCHEMA} {changes}")).await.unwrap();
+    tenant
+}
+
+pub async fn a_closed_database_gets_the_positions_of_another(postgres: &Postgres) {
+    let server = &postgres.server;
+    let restored = tenant_with(postgres, "SELECT setval('wheel', 3);").await;
+    let later = r#"SELECT setval('patient_id_seq', 7), nextval('down'), nextval('wheel'), setval('fixed', 50, false);
+        INSERT INTO "Bill; 1" DEFAULT VALUES; ALTER TABLE "Bill; 1" RENAME TO bill;
+        ALTER SEQUENCE patient_id_seq RENAME TO renamed;
+        CREATE SEQUENCE added; CREATE SEQUENCE unused; SELECT nextval('added');"#;
+    let replaced = tenant_with(postgres, later).await;
+    let (positions, denied) =
+        sequences::read(&mut server.control(replaced.database()).await.unwrap()).await.unwrap();
+    assert_eq!(denied, None);
+
+    postgres.as_operator(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS false", restored.database())).await;
+    let mut session = sequences::session(server, restored.database()).await.unwrap();
+    assert!(server.control(restored.database()).await.is_err(), "the database was left open");
+    let warning = sequences::advance(&mut session, &positions).await.unwrap().unwrap();
+    assert!(warning.ends_with(": public.added"), "{warning}");
+    assert_eq!(run(&mut session, NEXT).await.unwrap(), ["8 2 -2 2 50"]);
+}
+
+pub async fn a_rename_commits_only_after_its_work(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant().await);
+    let kept = format!("{}_old_0123456789abcdef", tenant.database());
+    let rename = [format!("ALTER DATABASE {} RENAME TO {kept}", tenant.database())];
+    for result in [Err(Error::permanent("TEST", "the work failed")), Ok(())] {
+        let mut session = server.control(tenant.database()).await.unwrap();
+        let expected = result.clone();
+        let work = Box::pin(async move {
+            sequences::wait_until_alone(&mut session).await.unwrap();
+            drop(session);
+            result
+        });
+        assert_eq!(server.execute_ending_blockers_during(&rename, work).await, expected);
+    }
+    server.control(&kept).await.unwrap();
+}

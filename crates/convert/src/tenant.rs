@@ -71,6 +71,7 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
             .collect(),
         not_ready: from.unready.as_deref().map(not_ready),
         group_silent: state.is_on_silent_group(from),
+        is_copy: reeve_domain::backup::mask::copy::is_copy(state, &from.id),
         adoption: state.adoption_of(from).map(super::adoption::adoption),
         locale: state.locales.get(&from.id).cloned().unwrap_or_default(),
         database_settings: database_settings(state, &from.id),

@@ -132,6 +132,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("tenant.fenced_because.*", FieldKind::Unread),
                 ("tenant.not_ready.*", FieldKind::Unread),
                 ("tenant.group_silent", FieldKind::Unread),
+                ("tenant.is_copy", FieldKind::Unread),
                 ("tenant.adoption.*", FieldKind::Unread),
                 ("update_mask", FieldKind::Part(Some("update_mask"))),
                 ("update_mask[]", NEVER),

@@ -12,6 +12,7 @@ use clap::{ArgGroup, Args};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
 use reeve_convert::time;
+use reeve_domain::consequence::some_names;
 
 use self::execute::Rows;
 use self::results::Results;
@@ -25,7 +26,8 @@ const HELP: &str = "Examples:
   reeve query --region vn --label plan=gold 'SELECT max(admitted_at) FROM visits' -o json
   reeve query --all --csv --reason 'monthly report' 'SELECT ward, count(*) FROM beds GROUP BY 1' > beds.csv
 
-A tenant must match all of the selection flags. The audit log records each query, without its constants.
+A tenant must match all of the selection flags. A copy of a tenant is left out unless --tenant names it.
+The audit log records each query, without its constants.
 The exit code is 1 if any tenant failed. The rows of the other tenants are still printed.";
 
 /// A login lasts this much longer than the statement's timeout, to allow for creating the login and connecting.
@@ -53,7 +55,7 @@ pub struct Query {
     /// This tenant, by id or slug; may be repeated
     #[arg(long)]
     tenant: Vec<String>,
-    /// Every tenant that you may see
+    /// Every tenant that you may see, except copies
     #[arg(long, conflicts_with_all = ["channel", "region", "label", "tenant"])]
     all: bool,
     /// The reason for the query, for the audit log
@@ -139,6 +141,14 @@ async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Fail
         matches!(tenant.state(), tenant::State::Active | tenant::State::Suspended)
             && (args.all || is_selected)
     });
+    // A copy's rows would be counted twice.
+    let copies: Vec<String> = tenants
+        .extract_if(.., |tenant| tenant.is_copy && args.tenant.is_empty())
+        .map(|copy| copy.slug)
+        .collect();
+    if !copies.is_empty() {
+        session.say(&format!("copies are left out unless --tenant names them: {}", some_names(&copies)));
+    }
     let missing = (args.tenant.iter()).find(|name| !tenants.iter().any(|tenant| is_named(tenant, name)));
     if missing.is_some() || tenants.is_empty() {
         let what =

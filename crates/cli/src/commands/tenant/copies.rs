@@ -38,10 +38,10 @@ pub struct Expire {
     trial: DryRunArgs,
 }
 
-/// Put a restored copy into real use, so that jobs and change streams include it
+/// Put a restored copy into real use, so that jobs, queries, rollouts and change streams include it
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nUntil a copy made by `reeve restore --as` goes live, it is skipped by forEachTenant in the clients and by a channel's change streams. A live copy no longer expires. Going live cannot be undone."
+    after_help = "Examples:\n  reeve tenant go-live cho-ray-new --confirm cho-ray-new\n\nUntil a copy made by `reeve restore --as` goes live, it is skipped by forEachTenant in the clients, by `reeve query`, and by a channel's rollouts, reports and change streams. A live copy no longer expires. Going live cannot be undone."
 )]
 pub struct GoLive {
     /// The copy's id or slug

@@ -196,7 +196,9 @@ impl Clinic<'_> {
         let charts =
             "SELECT DISTINCT chart - 'name', label FROM patient, unit WHERE chart ->> 'name' LIKE '% % %'";
         self.app.expect_sql("test", charts, r#"{"tests": [{"code": "K"}]}|pressure"#).await?;
-        self.app.expect_versions("hue=1 test=1")?;
+        self.app.expect_versions("hue=1")?;
+        let named = self.app.admin.json("schema status app --tenant test", 0)?;
+        ensure!(named["tenants"][0]["version"] == 1, "{named}");
 
         let dump = self.path("masked.dump");
         // A byte-order mark is not a part of the key.

@@ -44,7 +44,7 @@ pub struct SetExpiry {
     pub lifetime_ms: Option<u64>,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
-    /// Makes the copy an ordinary tenant: it no longer expires, and jobs and change streams stop skipping it.
+    /// Makes the copy an ordinary tenant: it no longer expires, and its channel includes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub go_live: bool,
 }
@@ -91,6 +91,19 @@ pub(crate) fn make(state: &mut State, at: Stamp, actor: &str, order: MakeCopy) -
     Ok(change)
 }
 
+/// Marks a new tenant as a copy. Its channel's jobs, streams, queries and rollouts leave it out until it goes live.
+pub(crate) fn mark(state: &mut State, id: &TenantId) {
+    crate::stream::cdc::mark_copy(state, id);
+    if state.cluster.version >= version::RELEASE_0_5 {
+        state.migrations.copies.insert(id.clone());
+    }
+}
+
+/// Whether a tenant is a copy that has not gone live.
+pub fn is_copy(state: &State, id: &TenantId) -> bool {
+    state.cdc.copies.contains(id)
+}
+
 pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?.clone();
     if order.go_live {
@@ -118,6 +131,7 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
         return Err(tenant.wrong_state("it is already live"));
     }
     tenant.check_confirmed(&order.confirm)?;
+    state.migrations.copies.remove(&tenant.id);
     if let Some(copy) = state.masks.copies.get_mut(&tenant.id) {
         copy.expires = None;
     }

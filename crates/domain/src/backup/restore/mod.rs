@@ -199,7 +199,7 @@ pub struct Import {
     /// Set if the client applies the source's changes after the dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<SwitchMode>,
-    /// The tenant is a copy that expires. Jobs and change streams skip it.
+    /// The tenant is a copy that expires.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,
 }
@@ -286,7 +286,7 @@ pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -
         let (id, expires) = (&order.create.id, Some(at.plus_millis(REHEARSAL_DAYS * 86_400_000)));
         let copy = mask::copy::TenantCopy { original: id.clone(), masked: false, expires };
         state.masks.copies.insert(id.clone(), copy);
-        crate::stream::cdc::mark_copy(state, id);
+        mask::copy::mark(state, id);
     }
     into_new_tenant(state, at, actor, order.create, restore)
 }
@@ -315,7 +315,10 @@ pub(super) fn into_new_tenant(
     };
     tenant::reserve(state, at, create, fallback.as_ref())?;
     match &restore.purpose {
-        Purpose::NewTenant(Some(_)) => crate::stream::cdc::mark_copy(state, &tenant),
+        Purpose::NewTenant(Some(_)) => mask::copy::mark(state, &tenant),
+        Purpose::Undelete(original) if state.migrations.leaves_out(original) => {
+            mask::copy::mark(state, &tenant)
+        }
         Purpose::Undelete(original) if state.cdc.copies.contains(original) => {
             crate::stream::cdc::mark_copy(state, &tenant)
         }

@@ -364,7 +364,7 @@ fn schema(state: &State, tenant: &Tenant) -> Condition {
         (Grade::Bad, migrate::half_applied_advice(tenant, half))
     } else if schema.target != 0 && schema.target != schema.applied {
         (Grade::Warning, format!("the target is {}", label(wanted)))
-    } else if !migrate::is_in_use(tenant) {
+    } else if !migrate::is_in_use(tenant) || (drift.is_none() && state.migrations.leaves_out(&tenant.id)) {
         return condition("schema", Grade::Good, at);
     } else if schema.applied < wanted {
         (Grade::Warning, format!("behind: the target is {}", label(wanted)))

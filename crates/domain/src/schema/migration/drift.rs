@@ -60,6 +60,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
         Request::Channel(name) => {
             versions::pushed(state, name)?;
             let tenants = state.tenants.values().filter(|t| t.schema.channel == *name && is_in_use(t));
+            let tenants = tenants.filter(|t| !state.migrations.leaves_out(&t.id));
             (tenants.map(|t| t.id.clone()).collect(), Change::of(format!("schema/{name}")))
         }
         Request::Tenant(id) => {

@@ -37,6 +37,10 @@ pub struct Migrations {
     pub rollouts: OrdMap<RolloutId, Arc<Rollout>>,
     /// Tenants whose drift check is due or running.
     pub drift_requests: OrdSet<TenantId>,
+    /// The copies that rollouts leave out until they go live. An entry stays after its tenant is deleted, for an
+    /// undelete. Copies from before release 0.5 are not listed: they got every rollout, and may be in real use.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub copies: OrdSet<TenantId>,
 }
 
 /// Details about one tenant's schema, in addition to its version.
@@ -213,7 +217,15 @@ fn onboarding_of(create: &crate::tenant::Create) -> Answer {
 
 impl Migrations {
     pub(crate) fn is_empty(&self) -> bool {
-        self.tenants.is_empty() && self.rollouts.is_empty() && self.drift_requests.is_empty()
+        self.tenants.is_empty()
+            && self.rollouts.is_empty()
+            && self.drift_requests.is_empty()
+            && self.copies.is_empty()
+    }
+
+    /// Whether the rollouts and the reports of the tenant's channel leave it out, because it is a copy.
+    pub fn leaves_out(&self, tenant: &TenantId) -> bool {
+        self.copies.contains(tenant)
     }
 
     /// The migration file that was only partly applied to the tenant's database, if any.

@@ -51,7 +51,7 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
 /// to the later version if the rollout covered all tenants and is done.
 fn most_common(state: &State, rollout: &Rollout, version: impl Fn(&Tenant) -> u32) -> Option<u32> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-    for tenant in state.tenants.values() {
+    for tenant in state.tenants.values().filter(|tenant| !state.migrations.leaves_out(&tenant.id)) {
         if tenant.schema.channel == rollout.channel && tenant.schema.target == 0 && is_in_use(tenant) {
             *counts.entry(version(tenant)).or_default() += 1;
         }

@@ -96,7 +96,7 @@ impl Rollout {
         // Down scripts drop data. So a rollback covers only the tenants that this rollout migrated, and the tenants
         // that were created after the rollout started. An adopted database got its versions from its former owners.
         let is_younger = tenant.created > self.created && state.adoption_of(tenant).is_none();
-        let may_join = !self.is_rolling_back || is_younger;
+        let may_join = (!self.is_rolling_back || is_younger) && !state.migrations.leaves_out(&tenant.id);
         let is_concerned = is_member || (may_join && self.selection.holds(state, tenant));
         if !(is_in_use(tenant) || is_new) || !is_concerned {
             return None;

@@ -111,6 +111,7 @@ pub(in crate::schema::migration) fn start(
         max_errors: order.max_errors,
         awaits_error_check: false,
     };
+    add_named_copies(state, &mut rollout, &order.canary);
     let is_due = |tenant: &&Tenant| {
         tenant.schema.channel == rollout.channel
             && is_in_use(tenant)
@@ -148,6 +149,20 @@ pub(in crate::schema::migration) fn start(
     Ok(rollout.store(state))
 }
 
+/// Makes members of the copies that are named as canaries. A rollout leaves every other copy out.
+fn add_named_copies(state: &State, rollout: &mut Rollout, canary: &Canary) {
+    let Canary::Tenants(ids) = canary else {
+        return;
+    };
+    let copies = ids.iter().filter(|id| state.migrations.leaves_out(id));
+    for copy in copies.filter_map(|id| state.tenants.get(id)) {
+        if copy.schema.channel == rollout.channel && rollout.selection.holds(state, copy) {
+            let from = versions::highest(state, copy);
+            rollout.members.insert(copy.id.clone(), Member { wave: 0, from });
+        }
+    }
+}
+
 /// The most common version among the selected tenants. After a rollback, new tenants get this version.
 ///
 /// The count must include the tenants that are already up to date. A rollout may migrate only a few tenants that are
@@ -157,7 +172,8 @@ fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     for tenant in state.tenants.values() {
         let schema = &tenant.schema;
         let is_selected = schema.channel == rollout.channel && rollout.selection.holds(state, tenant);
-        if is_selected && is_in_use(tenant) && schema.target == 0 {
+        if is_selected && is_in_use(tenant) && schema.target == 0 && !state.migrations.leaves_out(&tenant.id)
+        {
             *by_version.entry(schema.applied.min(rollout.to)).or_default() += 1;
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of migrations, rollouts and drift checks in the state machine, with simulated agents.
 
+mod copies;
 mod drift;
 mod errors;
 pub mod exec;

@@ -39,7 +39,12 @@ pub(super) async fn get(
     let state: &State = &reading.state;
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let tenants: Vec<&Tenant> = if wire.tenant.is_empty() {
-        let is_counted = |t: &&Tenant| t.schema.channel == channel && is_in_use(t) && grant.sees(state, t);
+        let is_counted = |t: &&Tenant| {
+            t.schema.channel == channel
+                && is_in_use(t)
+                && !state.migrations.leaves_out(&t.id)
+                && grant.sees(state, t)
+        };
         state.tenants.values().map(AsRef::as_ref).filter(is_counted).collect()
     } else {
         let tenant = lookup::tenant(state, &grant, "tenant", &wire.tenant)?;

@@ -95,7 +95,9 @@ fn select<'a>(
         let tenant: &Tenant = lookup::tenant(state, &grant, "tenant", tenant)?;
         return Ok(vec![tenant]);
     };
-    let is_included = |tenant: &&Tenant| tenant.schema.channel == *channel && is_in_use(tenant);
+    let is_included = |tenant: &&Tenant| {
+        tenant.schema.channel == *channel && is_in_use(tenant) && !state.migrations.leaves_out(&tenant.id)
+    };
     let tenants: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_included).collect();
     if !grant.has_fleet_scope() || !tenants.iter().all(|tenant| grant.sees(state, tenant)) {
         let why = "a channel's advice includes tenants that you may not see; ask for one tenant's advice";

@@ -39,6 +39,7 @@ kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
+    OlderSchema: "older_schema", "keep-version", "A tenant gets an older schema version than its services may need";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
 }
 

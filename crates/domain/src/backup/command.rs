@@ -8,7 +8,7 @@ use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
 use crate::audit::detail;
 use crate::backup::mask::copy;
 use crate::backup::wal_archive::{bases, drill};
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -200,6 +200,7 @@ impl Command {
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
+                    .since_if(RELEASE_0_5, order.refuses_older_schema)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
                 Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::restore::differences::Accept;
 use crate::backup::restore::sequences::Sequence;
-use crate::backup::restore::{differences, window};
+use crate::backup::restore::{differences, older_schema, window};
 use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, policy, take};
 use crate::cluster::version::RELEASE_0_5;
 use crate::group;
@@ -197,6 +197,12 @@ impl Workflow for MoveBack {
         });
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;
         state.set_placement(tenant, at, &self.to)
+    }
+
+    fn warnings(&self, state: &State, operation: &Operation) -> Vec<String> {
+        let is_due = operation.is_running(Goal::SwitchGroup) && state.cluster.version >= RELEASE_0_5;
+        let older = older_schema::of_tenant(state, &operation.tenant, self.schema_version).filter(|_| is_due);
+        Vec::from_iter(older.map(|older| older.describe(state, "has")))
     }
 
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {

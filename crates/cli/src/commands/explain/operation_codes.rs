@@ -261,6 +261,12 @@ pub(super) const CODES: &[Row] = &[
          the command.",
     ),
     (
+        "OLDER_SCHEMA",
+        "The restored database has an older schema version than the tenant, which was not known before the load. It \
+         was dropped, and no database was replaced.",
+        "Choose a later time, or repeat the restore with `--keep-version` and then migrate the tenant.",
+    ),
+    (
         "SWAP_FAILED",
         "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",

@@ -62,7 +62,10 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     // Version 2 was rolled back earlier in this test, so new tenants are created at version 1. The new tenant `f-eu`
     // stays at that version until the paused rollout resumes.
     app.expect_versions("a-vn=2 b-vn=1 c-eu=1 d-eu=1 e-vn=1 f-eu=1")?;
-    app.expect("restore a-vn --backup latest --confirm a-vn", 0, &[])?;
+    let (restore, migrate) = ("restore a-vn --backup latest --confirm a-vn", "`reeve tenant migrate a-vn`");
+    app.expect(&format!("{restore} --dry-run"), 0, &["version 1_init instead of 2_phone", "--keep-version"])?;
+    app.expect(restore, 4, &["--keep-version", migrate])?;
+    app.expect(&format!("{restore} --keep-version"), 0, &[migrate])?;
     app.expect("rollout status shop", 0, &["0 of 6 done"])?;
     app.expect("rollout resume shop --wait", 0, &["6 of 6 done"]).map(drop)
 }

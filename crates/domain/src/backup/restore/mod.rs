@@ -13,6 +13,7 @@
 
 pub mod differences;
 pub(crate) mod interrupted;
+pub mod older_schema;
 pub(crate) mod onboarding;
 pub mod reclaim;
 pub mod sequences;
@@ -23,12 +24,14 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use self::differences::Accept;
+use self::older_schema::{OLDER_SCHEMA, OlderSchema};
 use super::deleted::{self, Identity, Profile, marker};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
 use super::{Backup, BackupRef, KeptDatabase, policy, verify};
 use crate::backup::mask::{self, Masking};
 use crate::backup::wal_archive::deleted_tenants;
+use crate::cluster::version::RELEASE_0_5;
 use crate::group::external::features::{self, Feature};
 use crate::group::{self, encryption};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
@@ -133,6 +136,9 @@ pub struct Restore {
     /// Set for an import whose client applies the source's changes after the dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<Box<Online>>,
+    /// See [`Replace::refuses_older_schema`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_older_schema: bool,
 }
 
 /// The result of the step `load_database`.
@@ -162,6 +168,9 @@ pub struct Replace {
     pub turn: SchedulingOptions,
     #[serde(default, skip_serializing_if = "Accept::is_nothing")]
     pub accept_differences: Accept,
+    /// Stop before the swap if the loaded database has an older schema version than the tenant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_older_schema: bool,
 }
 
 /// Swaps the most recently replaced database back in. The current database is then kept as a replaced database.
@@ -221,7 +230,8 @@ pub struct Recover {
 pub(super) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace) -> Result<Change, Refusal> {
     state.tenant(&order.tenant)?.check_confirmed(&order.confirm)?;
     let source = Source::at(state, at, &order.tenant, &order.point, &order.operation)?;
-    let restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
+    let mut restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
+    restore.refuses_older_schema = order.refuses_older_schema;
     restore.start(state, at, actor, order.operation, order.tenant, order.turn)
 }
 
@@ -451,6 +461,7 @@ impl Restore {
             accept_differences: Accept::Nothing,
             masking: None,
             follow: None,
+            refuses_older_schema: false,
         }
     }
 
@@ -570,6 +581,22 @@ impl Restore {
                 Executor::PrimaryOf(archive.group.clone())
             }
             _ => Executor::Primary,
+        }
+    }
+
+    /// Set if the database that is about to be swapped in has an older schema than the tenant's services use.
+    fn older_schema<'a>(&self, state: &'a State, id: &TenantId) -> Option<OlderSchema<'a>> {
+        let version = match &self.source {
+            Source::Kept(kept) => kept.schema_version,
+            _ => self.loaded.as_ref()?.schema_version,
+        };
+        match self.purpose {
+            Purpose::Replace | Purpose::Recover { .. } => older_schema::of_tenant(state, id, version),
+            Purpose::Undelete(_) if !mask::copy::is_copy(state, id) => {
+                let tenant = state.tenant(id).ok()?;
+                older_schema::of_newcomer(state, &tenant.slug, &tenant.schema.channel, version)
+            }
+            _ => None,
         }
     }
 
@@ -732,10 +759,26 @@ impl Workflow for Restore {
         }
     }
 
-    /// Adjusts a tenant's recovery in two cases. If the tenant was still being created and its database is incomplete,
-    /// the recovery fails. If the databases in the lost group's WAL archive still need to be listed, the step
-    /// `list_archive` is added.
+    fn warnings(&self, state: &State, operation: &Operation) -> Vec<String> {
+        let is_due = operation.is_running(Goal::SwapDatabase) && state.cluster.version >= RELEASE_0_5;
+        let older = self.older_schema(state, &operation.tenant).filter(|_| is_due);
+        Vec::from_iter(older.map(|older| older.describe(state, "has")))
+    }
+
+    /// Stops a restore that has loaded an older schema version, unless the caller has accepted that.
+    ///
+    /// Also adjusts a tenant's recovery in two cases. If the tenant was still being created and its database is
+    /// incomplete, the recovery fails. If the databases in the lost group's WAL archive still need to be listed, the
+    /// step `list_archive` is added.
     fn next(&self, state: &State, operation: &Operation) -> Next {
+        if self.refuses_older_schema
+            && operation.is_running(Goal::LoadDatabase)
+            && let Some(older) = self.older_schema(state, &operation.tenant)
+        {
+            let why = older.describe(state, "would have");
+            let error = format!("{why}; to accept that, repeat the restore with --keep-version");
+            return Next::Fail { code: OLDER_SCHEMA, error };
+        }
         if matches!(self.purpose, Purpose::Recover { status: tenant::Status::Provisioning, .. })
             && operation.is_running(Goal::Probe)
             && let Ok(tenant) = state.tenant(&operation.tenant)
@@ -794,8 +837,9 @@ impl Workflow for Restore {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
-        // masking rules alone may make the load fail.
+        // masking rules alone may make the load fail. An older schema is no fault of the backup either.
         if !is_deleted
+            && operation.reason != OLDER_SCHEMA
             && self.masking.is_none()
             && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
         {

@@ -147,10 +147,14 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
         return Ok(());
     };
     let known = state.migrations.tenants.get(&tenant.id);
+    let keep_version = match state.cluster.version >= crate::cluster::version::RELEASE_0_5 {
+        true => " --keep-version",
+        false => "",
+    };
     let restore = match known.and_then(|known| known.restore_points.get(&(target + 1))) {
         Some(before) => format!(
             "restore the tenant, which loses what it has written since: \
-             `reeve restore {slug} --time {} --confirm {slug}`",
+             `reeve restore {slug} --time {} --confirm {slug}{keep_version}`",
             before.rfc3339()
         ),
         None => format!(

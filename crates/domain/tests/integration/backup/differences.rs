@@ -30,6 +30,7 @@ pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> bac
         confirm: slug.into(),
         turn: Default::default(),
         accept_differences: Accept::Everything,
+        refuses_older_schema: false,
     })
 }
 
@@ -105,6 +106,7 @@ fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_
             confirm: "cho-ray".into(),
             turn: Default::default(),
             accept_differences: Accept::Definitions,
+            refuses_older_schema: false,
         })
     };
     let command = Command::Backup(accepting(OperationId::from_random(99)));

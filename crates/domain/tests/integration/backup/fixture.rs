@@ -152,6 +152,7 @@ impl TestCluster {
                 confirm,
                 turn: Default::default(),
                 accept_differences: Accept::Nothing,
+                refuses_older_schema: false,
             })
         })
     }

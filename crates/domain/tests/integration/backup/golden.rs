@@ -185,6 +185,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 confirm: confirm(),
                 turn: scheduling,
                 accept_differences: Accept::Nothing,
+                refuses_older_schema: false,
             }),
         ),
         (
@@ -332,7 +333,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         confirm: confirm(),
         turn: Default::default(),
         accept_differences: Accept::Definitions,
+        refuses_older_schema: false,
     };
+    let checked = Replace { refuses_older_schema: true, ..only_definitions.clone() };
+    commands.push(("Backup.Restore.refuses_older_schema", Command::Backup(Backup::Restore(checked))));
     commands.push(("Backup.Restore.Definitions", Command::Backup(Backup::Restore(only_definitions))));
     commands.extend(online::grown_commands());
     commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));

@@ -10,6 +10,7 @@ pub mod former;
 pub mod golden;
 pub mod locks;
 pub mod mask;
+mod older_schema;
 pub mod registry;
 pub mod remove;
 pub mod restore;

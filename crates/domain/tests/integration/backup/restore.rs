@@ -60,6 +60,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
             confirm: "cho-ray".into(),
             turn: Default::default(),
             accept_differences: Accept::Nothing,
+            refuses_older_schema: false,
         })
     });
     assert_eq!(unconfirmed, Err(Refusal::ConfirmationMissing("bach-mai".into())));

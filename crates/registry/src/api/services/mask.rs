@@ -13,7 +13,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::mask_service_server::MaskService;
 use tonic::{Request, Response, Status};
 
-use super::backup::{BackupHandler, access, intent, new_operation};
+use super::backup::{BackupHandler, access, new_operation};
 use crate::api::request::lookup;
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -120,8 +120,8 @@ impl MaskService for BackupHandler {
             confirm,
             go_live: wire.go_live,
         });
-        let outcome =
-            self.ctx.propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let grant = policy::authorize_role(&outcome.state, &call.caller, call.action())?;
         let copy = convert::mask::copy(&outcome.state, &tenant, |original| grant.sees_id(original));
         Ok(Response::new(v1::SetCopyExpiryResponse { copy }))

@@ -34,7 +34,9 @@ async fn a_killed_runner_pauses_the_rollout_and_restored_tenants_catch_up() -> R
     let oldest =
         backups["backups"].as_array().and_then(|all| all.iter().find(|one| one["schema_version"] == 1));
     let backup = oldest.and_then(|one| one["id"].as_str()).context(backups.to_string())?;
-    app.expect(&format!("restore b-vn --backup {backup} --confirm b-vn"), 0, &[])?;
+    let restore = format!("restore b-vn --backup {backup} --confirm b-vn");
+    app.expect(&restore, 4, &["--keep-version", "reeve rollout exec code --name 1.1"])?;
+    app.expect(&format!("{restore} --keep-version"), 0, &[])?;
     app.expect("tenant move b-vn --to eu-1", 0, &[])?;
     app.expect_versions("a-vn=2 b-vn=1")?;
     app.expect("schema drift code", 0, &[])?;

@@ -17,10 +17,13 @@ use std::collections::BTreeSet;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::mask::copy::MakeCopy;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::older_schema;
 use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
 use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
+use reeve_domain::cluster::version::RELEASE_0_5;
+use reeve_domain::consequence::Kind;
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
@@ -308,8 +311,11 @@ impl BackupService for BackupHandler {
             confirm,
             turn: scheduling,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            refuses_older_schema: !call.accepts(Kind::OlderSchema)
+                && self.ctx.state().cluster.version >= RELEASE_0_5,
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RestoreTenantResponse { operation }))
     }
 
@@ -328,7 +334,8 @@ impl BackupService for BackupHandler {
             confirm,
             turn: scheduling,
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UndoRestoreResponse { operation }))
     }
 
@@ -392,7 +399,8 @@ impl BackupService for BackupHandler {
             identity: generate::identity(&self.ctx.node.authority)?,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         }));
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UndeleteTenantResponse { operation, warnings }))
     }
 
@@ -461,7 +469,7 @@ impl BackupService for BackupHandler {
             compare_only: wire.compare_only,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
-        let intent = intent(command, key);
+        let intent = self.checking_schema(&call, command, key).await?;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantBackResponse::default();
@@ -538,11 +546,33 @@ impl BackupHandler {
         command: Command,
         validate_only: bool,
     ) -> Result<Option<v1::Operation>, Status> {
-        let outcome = self.ctx.propose_or_dry_run(call, permit, intent(command, key), validate_only).await?;
+        self.start_intent(call, permit, intent(command, key), validate_only).await
+    }
+
+    async fn start_intent(
+        &self,
+        call: &AdmittedCall,
+        permit: Permit,
+        intent: Intent,
+        validate_only: bool,
+    ) -> Result<Option<v1::Operation>, Status> {
+        let outcome = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let operation = self.ctx.find_operation(&outcome.state, &id).await?;
         let liveness = self.ctx.liveness().await;
         Ok(operation.map(|operation| liveness.operation(&operation)))
+    }
+
+    /// The intent of a command that may give a tenant an older schema version, with that consequence.
+    pub(super) async fn checking_schema(
+        &self,
+        call: &AdmittedCall,
+        command: Command,
+        key: Key,
+    ) -> Result<Intent, Status> {
+        let state = self.ctx.read(call, ReadConsistency::Linearizable).await?.state;
+        let found = older_schema::consequences(&state, &command);
+        Ok(intent(command, key).with_consequences(found))
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {

@@ -57,7 +57,11 @@ async fn succeed(agent: &mut FakeAgent, steps: usize) {
                 size_bytes: 1_000,
                 ..Default::default()
             })),
-            "load_database" => Some(StepResult::DatabaseLoaded(Default::default())),
+            // The version at which the fake agent creates tenants.
+            "load_database" => Some(StepResult::DatabaseLoaded(v1::DatabaseLoaded {
+                schema_version: 3,
+                ..Default::default()
+            })),
             _ => None,
         };
         assert_eq!(agent.report_with(&order, Outcome::Done, order.epoch, result).await, "");

@@ -200,6 +200,7 @@ impl Command {
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
+                    .since_if(RELEASE_0_5, order.refuses_older_schema)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
                 Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)

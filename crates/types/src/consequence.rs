@@ -39,8 +39,27 @@ kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
     StoredSecret: "stored_secret", "allow-secret", "A secret is stored in a channel, whose readers can see it";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
+    BackupLoss: "backup_loss", "accept-backup-loss", "Backups, replaced databases or restorable times are deleted";
+    AuditLoss: "audit_loss", "accept-audit-loss", "Stored audit records are deleted";
+    LastBackup: "last_backup", "force", "A backup is deleted that may be a tenant's last usable one";
+    StoreInUse: "store_in_use", "force", "Reeve stops using a store that holds backups, WAL or audit records";
+    CopiesRemain: "copies_remain", "keep-copies", "Copies keep the rows of an erased tenant";
+    RowsRemain: "rows_remain", "keep-copies", "An erased tenant's rows stay in a place that Reeve cannot erase with it";
+    ClaimsRemoved: "claims_removed", "remove-claims", "Domains, headers or subjects no longer select their tenant";
+    AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
+    OlderSchema: "older_schema", "keep-version", "A tenant gets an older schema version than its services may need";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
+    UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
+    UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
+    SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
+    Offline: "offline", "offline", "A tenant cannot write while it is moved";
+    OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
+    QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
+    QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
+    Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";
+    Unencrypted: "unencrypted", "force", "Data stays on members that do not meet a new requirement of encryption";
+    PlainText: "plain_text", "allow-plain-text", "Tenants' rows cross the network without TLS";
 }
 
 impl Kind {

@@ -268,6 +268,12 @@ pub(super) const CODES: &[Row] = &[
          the command.",
     ),
     (
+        "OLDER_SCHEMA",
+        "The restored database has an older schema version than the tenant, which was not known before the load. It \
+         was dropped, and no database was replaced.",
+        "Choose a later time, or repeat the restore with `--keep-version` and then migrate the tenant.",
+    ),
+    (
         "SWAP_FAILED",
         "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",
@@ -511,8 +517,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "ONLINE_NOT_POSSIBLE",
-        "The move was not started, because it cannot be done online. `reeve rebalance`, --online-only and \
-         --switch manual all require an online move.",
+        "The move was not started, because it cannot be done online. An offline move refuses the tenant's \
+         writes for the whole copy, so it needs --offline.",
         "Remove the obstacle that the message names, or move the tenant offline with `reeve tenant move --offline`.",
     ),
     (

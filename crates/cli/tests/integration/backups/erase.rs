@@ -22,10 +22,23 @@ async fn logins_follow_a_tenant_and_an_erasure_leaves_nothing_of_it() -> Result<
     let app = Hospitals::new(&fleet, &["vinh"]).await?;
     app.onboard_movable("hue").await?;
     let id = app.sql("hue", "SELECT current_database()").await?;
+    audit_records_are_in_their_region(&app, &id).await.context("audit records")?;
     logins_follow(&app).await.context("logins")?;
     erases(&app, &id).await.context("erasure")?;
     drop(app);
     fleet.shutdown().await
+}
+
+/// The fleet's audit store is `eu`, which was added first. The tenant has only been in `vn`, and nothing is configured.
+async fn audit_records_are_in_their_region(app: &Hospitals<'_>, id: &str) -> Result<()> {
+    let holds_records = |region: &str| -> Result<bool> {
+        let store = app.fleet.backup_dir(region);
+        let (files, records) = (files_below(&store)?, store.join("audit/postgres"));
+        Ok(files.iter().any(|file| file.starts_with(&records) && file.to_string_lossy().contains(id)))
+    };
+    until("the tenant's audit records", TIMEOUT, async || Ok(holds_records("vn")?.then_some(()))).await?;
+    ensure!(!holds_records("eu")?, "audit records of vn were stored in eu");
+    app.expect("compliance report vinh", 10, &["residency passed"]).map(drop)
 }
 
 async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
@@ -83,11 +96,14 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     app.expect("tenant unhold hue", 0, &[])?;
     app.expect("tenant erase hue", 2, &["--confirm hue"])?;
     app.expect("tenant erase hue --confirm vinh", 2, &[])?;
-    let planned = app.expect("tenant erase hue --dry-run", 0, &["hue would be erased", "store far"])?;
+    let refusal = ["these copies keep the tenant's rows: copy", "--with-copies", "--keep-copies"];
+    app.expect("tenant erase hue --confirm hue", 4, &refusal)?;
+    let plan = ["hue would be erased", "store far", "rows: copy (needs --keep-copies)"];
+    let planned = app.expect("tenant erase hue --dry-run", 0, &plan)?;
     ensure!(!planned.contains("op_"), "the dry run names an operation: {planned}");
     ensure!(folders.iter().all(|folder| folder.join("key").exists()));
 
-    let receipt = app.admin.json("tenant erase hue --confirm hue --timeout 120s", 0)?;
+    let receipt = app.admin.json("tenant erase hue --confirm hue --keep-copies --timeout 120s", 0)?;
     for subject in [
         "databases on group vn-1",
         "databases on group eu-1",
@@ -109,7 +125,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     }
     app.expect("tenant undelete hue", 3, &[])?;
     app.expect(&format!("backup verify vinh {}", neighbour.id), 0, &[])?;
-    app.expect("tenant erase hue --confirm hue", 0, &["gone"])?;
+    app.expect("tenant erase hue --confirm hue --keep-copies", 0, &["gone"])?;
     no_key_opens(app, &saved).await
 }
 

@@ -459,6 +459,7 @@ impl Command {
                     .since_if(RELEASE_0_2, facts.encryption.is_some() || facts.software.is_some())
                     .since_if(RELEASE_0_2, facts.config.iter().any(|status| status.needs_version_10()))
                     .since_if(RELEASE_0_3, facts.external.is_some())
+                    .since_if(RELEASE_0_5, facts.external.iter().any(|server| !server.settings.is_empty()))
                     .detail(move || if facts.postgres_up { "up" } else { "down" }.to_owned())
             }
             Command::ReportFindings(order) =>
@@ -482,6 +483,7 @@ impl Command {
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::ArchiveListed(_) | StepResult::StatementsCleared)))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::SourceClosed(_))))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::StreamsMarked(_))))
+                    .since_if(RELEASE_0_5, matches!(report.result, Some(StepResult::SequencesRead(_))))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::DatabaseTakenOver(_))))
                     .since_if(RELEASE_0_2, match &report.result {
                         Some(StepResult::ServerReplaced(_)) => true,

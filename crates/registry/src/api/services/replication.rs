@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use reeve_convert::replication::{self as convert, LeaderView, RequestedAction};
 use reeve_domain::cluster::version;
+use reeve_domain::consequence::Kind;
 use reeve_domain::group::Group;
 use reeve_domain::group::external::handover;
 use reeve_domain::group::integrity::guard;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::group::replication::suspect::{MAY_BE_DAMAGED, Rebuilds, Wait};
-use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan, unlogged};
 use reeve_domain::group::reverted;
 use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
 use reeve_domain::relocation::unknown_databases;
@@ -34,6 +35,8 @@ use crate::policy::{self, Intent};
 /// Every live member reports to a new leader within this time after the election.
 const ALL_REPORTED_MS: u64 = 1_200;
 const REPORT_POLL: Duration = Duration::from_millis(50);
+/// How long a command waits for the primary's next scan for unlogged rows. After that, the last scan decides.
+const SCAN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Records a member's report, and returns its group's desired topology.
 pub(crate) async fn sync(
@@ -164,11 +167,21 @@ pub(crate) async fn manage(
     let mut reason = parse::reason(wire.reason.clone())?;
     let requested = convert::action_from_wire(wire.action.as_ref())?;
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
-        && failover.accept_data_loss
-    {
-        parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only)?;
+    let failover = match &wire.action {
+        Some(manage_replication_request::Action::Failover(failover)) => Some(failover),
+        _ => None,
+    };
+    let confirm_failover = || match failover {
+        Some(failover) => parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only),
+        None => Ok(()),
+    };
+    let is_field_set = failover.map_or(wire.accept_data_loss, |failover| failover.accept_data_loss);
+    if is_field_set {
+        confirm_failover()?;
     }
+    let mut call = call.clone();
+    call.accept_if(Kind::DataLoss, is_field_set);
+    let call = &call;
     if let Some(manage_replication_request::Action::ResumeReverted(resume)) = &wire.action {
         parse::confirmed(&resume.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
@@ -177,10 +190,18 @@ pub(crate) async fn manage(
         return ctx.at_leader(call, wire, |_| false).await;
     }
 
+    // Whoever accepts the loss of committed rows need not be asked about unlogged ones.
+    let may_lose_unlogged = (failover.is_some() || matches!(requested, RequestedAction::Switchover(_)))
+        && !call.accepts(Kind::DataLoss)
+        && ctx.state().requests.recall(call.caller.id(), &key).is_none();
+    if may_lose_unlogged {
+        await_unlogged_scan(ctx, call, &name).await;
+    }
     let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
+    let mut consequences = Vec::new();
     let action = match requested {
         RequestedAction::Policy(edits) => {
             let group = name.clone();
@@ -210,16 +231,22 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
         RequestedAction::Other(action) => {
-            let replaces_healthy = guard::review(&state, group, &view.seen, &action, wire.accept_data_loss);
-            let replaces_healthy = replaces_healthy.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let replication = state.replication_of(group);
-            let reviewed = data_loss::review(group, &replication, &view.seen, action, wire.accept_data_loss);
-            let (action, may_lose) = reviewed.map_err(|refusal| reeve_convert::refusal(&refusal))?;
-            if may_lose || replaces_healthy {
-                let separator = if reason.is_empty() { "" } else { "; " };
-                reason = format!("{ACCEPTING_DATA_LOSS}{separator}{reason}");
+            consequences.extend(guard::consequence(&state, group, &view.seen, &action));
+            consequences.extend(data_loss::consequence(group, &replication, &view.seen, &action));
+            if consequences.is_empty() {
+                action
+            } else {
+                if call.accepts(Kind::DataLoss) {
+                    confirm_failover()?;
+                }
+                // A forced failover's command shows by itself that the loss was accepted.
+                if failover.is_none() {
+                    let separator = if reason.is_empty() { "" } else { "; " };
+                    reason = format!("{ACCEPTING_DATA_LOSS}{separator}{reason}");
+                }
+                data_loss::forced(&replication, action)
             }
-            action
         }
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
@@ -255,10 +282,29 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
     };
+    if may_lose_unlogged {
+        consequences.extend(unlogged::consequence(&state, group, &view.seen));
+    }
     let order = Manage { group: name.clone(), action, reason };
-    let intent = Intent::new(Command::ManageReplication(order)).once(key);
+    let intent = Intent::new(Command::ManageReplication(order)).once(key).with_consequences(consequences);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::ManageReplicationResponse { status: Some(shown(ctx, &answered.state, &name, &view)?) })
+}
+
+/// Waits for a scan that began after this call, so that rows that were inserted just before it count.
+async fn await_unlogged_scan(ctx: &HandlerContext, call: &AdmittedCall, name: &Name) {
+    let began = Instant::now();
+    let limit = SCAN_WAIT_MAX.min(call.deadline.saturating_duration_since(began) / 2);
+    let is_awaited = || {
+        let state = ctx.state();
+        let group = state.groups.get(name)?;
+        let view = ctx.node.replication.view(group)?;
+        let scan = unlogged::working_primary(&state, group, &view.seen)?.unlogged.as_ref();
+        Some(scan.is_none_or(|scan| u128::from(scan.age_ms) > began.elapsed().as_millis()))
+    };
+    while is_awaited() == Some(true) && began.elapsed() < limit {
+        tokio::time::sleep(REPORT_POLL).await;
+    }
 }
 
 /// Returns the Raft leader's view of a group. A newly elected leader first waits briefly for the members' reports.

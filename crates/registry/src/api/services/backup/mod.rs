@@ -15,22 +15,27 @@ pub(super) mod wal_archive;
 use std::collections::BTreeSet;
 
 use reeve_convert::{self as convert, BadField};
+use reeve_domain::audit;
 use reeve_domain::backup::mask::copy::MakeCopy;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::retention::{expire, remove};
+use reeve_domain::backup::restore::older_schema;
+use reeve_domain::backup::retention::{expire, remove, shortened};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
 use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
+use reeve_domain::cluster::version::RELEASE_0_5;
+use reeve_domain::consequence::Kind;
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
-use reeve_domain::relocation::{former_slugs, move_back};
+use reeve_domain::relocation::{consequences, former_slugs, move_back};
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_server::BackupService;
 use tonic::{Request, Response, Status};
 
+use super::history;
 use super::tenant::operation_of;
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
@@ -55,11 +60,14 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let order = new_store::parse(&self.ctx.node.authority, &wire)?;
         let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
-        let command = match wire.check_only {
-            true => Command::CheckStore(order),
-            false => Command::AddStore(order),
+        let intent = match wire.check_only {
+            true => intent(Command::CheckStore(order), key),
+            false => {
+                let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+                let lost = shortened::by_window(&before, &order, controllers::now(&before));
+                intent(Command::AddStore(order), key).with_consequences(lost)
+            }
         };
-        let intent = intent(command, key);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let check = state.store_checks.get(&name).filter(|_| wire.check_only);
@@ -103,15 +111,20 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RemoveStoreRequest>,
     ) -> Result<Response<v1::RemoveStoreResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::StoreInUse, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let (name, node) = (parse::name("store", &wire.store)?, &self.ctx.node);
-        let published = node.consensus.published();
+        let permit = self.fleet_permit(&call)?;
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let holds_registry_backups =
-            node.automatic_backups.stores(&published.state).iter().any(|store| store.name == name);
-        let command = Command::RemoveStore(store::Remove { name, force: wire.force, holds_registry_backups });
-        let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
-        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+            node.automatic_backups.stores(&state).iter().any(|store| store.name == name);
+        let mut order = store::Remove { name, force: wire.force, holds_registry_backups };
+        let in_use = store::in_use::consequence(&state, &order);
+        // A command with a consequence is proposed only if the caller has accepted it.
+        order.force |= in_use.is_some();
+        let intent = intent(Command::RemoveStore(order), key).with_consequences(in_use);
+        self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))
     }
 
@@ -126,8 +139,13 @@ impl BackupService for BackupHandler {
             order.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
         }
         let tenant = order.tenant.clone();
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), tenant.as_ref())?;
-        let intent = intent(Command::UpdatePolicy(order), key);
+        let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let permit = policy::decide(&before, &call.caller, call.action(), tenant.as_ref())?;
+        let lost = {
+            let grant = policy::authorize_role(&before, &call.caller, call.action())?;
+            shortened::by_policy(&before, &order, &|id| grant.sees_id(id), controllers::now(&before))
+        };
+        let intent = intent(Command::UpdatePolicy(order), key).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let policy = match &tenant {
@@ -146,8 +164,16 @@ impl BackupService for BackupHandler {
         let reason = parse::reason(wire.reason)?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let command = Command::SetHold(backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold });
-        let intent = intent(command, key).because(reason);
+        let order = backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold };
+        let mut lost = Vec::new();
+        if !order.hold {
+            let founded = history::founded(&self.ctx).await;
+            let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+            let now = controllers::now(&before);
+            lost.extend(shortened::by_hold(&before, &order, now));
+            lost.extend(audit::retention::unheld(&before, &tenant, founded, now));
+        }
+        let intent = intent(Command::SetHold(order), key).because(reason).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SetLegalHoldResponse {
@@ -273,21 +299,30 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::RemoveBackupRequest>,
     ) -> Result<Response<v1::RemoveBackupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::LastBackup, wire.force);
         let key = self.ctx.key(&call, &wire)?;
         let why = "must be an id such as b_0123456789abcdef from `reeve backup ls TENANT`";
         let backup = BackupId::parse(&wire.backup).map_err(|_| BadField::new("backup", why))?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let confirm = lookup::confirmation(&state, &tenant, wire.confirm, wire.validate_only);
+        let last = remove::consequence(&state, &tenant, &backup);
         let command = Command::Remove(remove::Start {
             tenant,
             operation: new_operation(),
             backup,
             confirm,
-            force: wire.force,
+            // A command with a consequence is proposed only if the caller has accepted it.
+            force: wire.force || last.is_some(),
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = intent(command, key).with_consequences(last);
+        let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
+        let (id, _) = operation_of(&outcome)?;
+        let operation = self.ctx.find_operation(&outcome.state, &id).await?;
+        let liveness = self.ctx.liveness().await;
+        let operation = operation.map(|operation| liveness.operation(&operation));
         Ok(Response::new(v1::RemoveBackupResponse { operation }))
     }
 
@@ -308,8 +343,11 @@ impl BackupService for BackupHandler {
             confirm,
             turn: scheduling,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            refuses_older_schema: !call.accepts(Kind::OlderSchema)
+                && self.ctx.state().cluster.version >= RELEASE_0_5,
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RestoreTenantResponse { operation }))
     }
 
@@ -328,7 +366,8 @@ impl BackupService for BackupHandler {
             confirm,
             turn: scheduling,
         });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UndoRestoreResponse { operation }))
     }
 
@@ -392,7 +431,8 @@ impl BackupService for BackupHandler {
             identity: generate::identity(&self.ctx.node.authority)?,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         }));
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UndeleteTenantResponse { operation, warnings }))
     }
 
@@ -429,7 +469,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::MoveTenantRequest>,
     ) -> Result<Response<v1::MoveTenantResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         moves::start(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
@@ -454,6 +495,8 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let found = if wire.compare_only { Vec::new() } else { consequences::of_move_back(&state, &tenant) };
         let command = Command::MoveBack(move_back::Start {
             tenant,
             operation: new_operation(),
@@ -461,7 +504,7 @@ impl BackupService for BackupHandler {
             compare_only: wire.compare_only,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
-        let intent = intent(command, key);
+        let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantBackResponse::default();
@@ -479,7 +522,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::UpgradeGroupRequest>,
     ) -> Result<Response<v1::UpgradeGroupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         evacuation::upgrade(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
@@ -487,7 +531,8 @@ impl BackupService for BackupHandler {
         &self,
         request: Request<v1::DrainGroupRequest>,
     ) -> Result<Response<v1::DrainGroupResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        moves::accept_options(&mut call, wire.options.as_ref());
         evacuation::drain(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
@@ -538,11 +583,33 @@ impl BackupHandler {
         command: Command,
         validate_only: bool,
     ) -> Result<Option<v1::Operation>, Status> {
-        let outcome = self.ctx.propose_or_dry_run(call, permit, intent(command, key), validate_only).await?;
+        self.start_intent(call, permit, intent(command, key), validate_only).await
+    }
+
+    async fn start_intent(
+        &self,
+        call: &AdmittedCall,
+        permit: Permit,
+        intent: Intent,
+        validate_only: bool,
+    ) -> Result<Option<v1::Operation>, Status> {
+        let outcome = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let operation = self.ctx.find_operation(&outcome.state, &id).await?;
         let liveness = self.ctx.liveness().await;
         Ok(operation.map(|operation| liveness.operation(&operation)))
+    }
+
+    /// The intent of a command that may give a tenant an older schema version, with that consequence.
+    pub(super) async fn checking_schema(
+        &self,
+        call: &AdmittedCall,
+        command: Command,
+        key: Key,
+    ) -> Result<Intent, Status> {
+        let state = self.ctx.read(call, ReadConsistency::Linearizable).await?.state;
+        let found = older_schema::consequences(&state, &command);
+        Ok(intent(command, key).with_consequences(found))
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {

@@ -57,7 +57,11 @@ async fn succeed(agent: &mut FakeAgent, steps: usize) {
                 size_bytes: 1_000,
                 ..Default::default()
             })),
-            "load_database" => Some(StepResult::DatabaseLoaded(Default::default())),
+            // The version at which the fake agent creates tenants.
+            "load_database" => Some(StepResult::DatabaseLoaded(v1::DatabaseLoaded {
+                schema_version: 3,
+                ..Default::default()
+            })),
             _ => None,
         };
         assert_eq!(agent.report_with(&order, Outcome::Done, order.epoch, result).await, "");
@@ -280,4 +284,17 @@ async fn summaries_come_in_pages() {
         request.page_token = page.next_page_token;
     }
     assert_eq!(slugs.len(), 2);
+}
+
+#[tokio::test]
+async fn a_deletion_without_a_store_is_refused_until_it_is_accepted() {
+    let (world, _agent, _) = start().await;
+    let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
+    let delete = |confirm: &str| request!(DeleteTenantRequest, "hue", confirm: confirm, request_id: id());
+    assert_eq!(reason(&tenants.delete_tenant(delete("nope")).await.unwrap_err()), "CONFIRMATION_MISSING");
+    let refused = tenants.delete_tenant(delete("hue")).await.unwrap_err();
+    assert_eq!(reason(&refused), "CONSEQUENCES_NOT_ACCEPTED");
+    let accepted = reeve_proto::review::Accepted::parse("no_backup");
+    let request = reeve_proto::review::accepting(tonic::Request::new(delete("hue")), &accepted);
+    tenants.delete_tenant(request).await.unwrap();
 }

@@ -67,18 +67,19 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     let version = signals.or(async { Ok::<_, Failure>(session.cluster_version().await.ok()) }).await?;
     let origin = address.origin();
     signals.or(recover::wait_for_earlier(&import.create.slug, import.label(), &origin, session)).await?;
-    signals.or(check_order(import, version, session)).await?;
     signals.or(import.create.choose_channel(session)).await?;
+    signals.or(check_order(import, version, session)).await?;
     let channel = import.channel(session).await;
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;
     let FollowArgs { switching, max_retained_wal, .. } = import.following;
-    let closer = needs::show(
+    let (closer, abandoned_slots) = needs::show(
         signals.or(Needs::check(&foreign, switching.max_pause)).await?,
         &leftovers,
         max_retained_wal,
         session,
     )?;
+    needs::check_idle_slots(&abandoned_slots, import, session)?;
     if import.create.trial.dry_run {
         // Close these connections before the dry run reads the whole source database. While they are open, a real
         // import of that database cannot start.
@@ -99,6 +100,7 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
             import.differences.accepts_any(),
             import.differences.accept_row_differences,
         ),
+        abandoned_slots,
         records_pause: version >= Some(RELEASE_0_4),
     };
     let run = Run::new(&foreign, &closer, options, session);

@@ -41,6 +41,7 @@ pub mod signed_record;
 mod software;
 mod step_input;
 mod tenant;
+pub mod traffic;
 pub mod usage;
 pub mod wal_archive;
 pub mod wal_position;

@@ -9,6 +9,7 @@ use reeve_domain::TenantId;
 use reeve_host::{Mode, logged_errors};
 use reeve_proto::v1::{ActivityQuestion, MemberActivity};
 
+use super::traffic::TrafficRecorder;
 use crate::hosting::Hosting;
 
 /// The registry stops waiting for an answer after this long.
@@ -17,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) async fn answer(
     hosting: &Hosting,
     statements: &Statements,
+    traffic: &TrafficRecorder,
     question: &ActivityQuestion,
 ) -> MemberActivity {
     let work = async {
@@ -25,7 +27,7 @@ pub(super) async fn answer(
         let tenant = TenantId::parse(tenant).map_err(|error| error.to_string())?;
         match question.cancel_pid {
             _ if question.errors_since_time.is_some() => {
-                super::errors::answer(hosting, &tenant, question).await
+                super::errors::answer(hosting, traffic, &tenant, question).await
             }
             _ if question.errors => {
                 let host = hosting.own().ok_or("the server's log is the provider's responsibility")?;

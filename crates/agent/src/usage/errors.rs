@@ -11,6 +11,7 @@ use reeve_domain::{Stamp, TenantId};
 use reeve_proto::v1::{ActivityQuestion, FailingTenants, MemberActivity, MemberErrorCounts};
 use tokio::time::timeout;
 
+use super::traffic::TrafficRecorder;
 use crate::hosting::Hosting;
 
 /// The console waits three seconds for the counts, of which one may pass before the agent gets the question.
@@ -41,6 +42,7 @@ pub(super) fn failing(hosting: &Hosting) -> Option<FailingTenants> {
 /// Answers with a tenant's counts. On an external server, answers with PostgreSQL's counters instead.
 pub(super) async fn answer(
     hosting: &Hosting,
+    traffic: &TrafficRecorder,
     tenant: &TenantId,
     question: &ActivityQuestion,
 ) -> Result<MemberActivity, String> {
@@ -56,7 +58,8 @@ pub(super) async fn answer(
                     before: log.before(tenant, start, now).iter().map(convert::count).collect(),
                     start_time: log.started().map(time::timestamp),
                     behind: log.is_behind(now),
-                    counters: None,
+                    earlier: log.earlier(tenant, start).iter().map(convert::count).collect(),
+                    ..Default::default()
                 };
                 (counts, ids)
             };
@@ -71,7 +74,8 @@ pub(super) async fn answer(
         None => {
             let counters = error_counters::read(hosting.server(), tenant).await;
             let counters = counters.map_err(|error| error.to_string())?;
-            MemberErrorCounts { counters: Some(counters), ..Default::default() }
+            let counts = traffic.counts(tenant, stamp(question.errors_since_time)).await;
+            MemberErrorCounts { counters: Some(counters), ..counts }
         }
     };
     Ok(MemberActivity { error_counts: Some(counts), ..Default::default() })
@@ -94,6 +98,6 @@ async fn redacted(server: &Server, tenant: &TenantId, ids: Vec<i64>) -> Result<B
     Ok(texts)
 }
 
-fn now() -> Stamp {
+pub(super) fn now() -> Stamp {
     Stamp(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
 }

@@ -19,6 +19,7 @@ mod limits;
 mod moves;
 mod slow;
 mod statements;
+mod traffic;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -41,6 +42,7 @@ use tracing::{debug, warn};
 use self::history::History;
 use self::moves::OpenMoves;
 use self::slow::SlowLog;
+use self::traffic::TrafficRecorder;
 use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
@@ -80,7 +82,9 @@ pub fn start(
     // The agent does not measure an external server's disks. The registry shows them as not checked.
     let data_dir = hosting.own().map(|host| host.settings().data_dir.clone());
     let disks = data_dir.map(|data_dir| Disks::new(data_dir, min_free_disk_mb));
-    tasks.spawn("usage sampler", sample(hosting.clone(), disks, orders.clone(), publish_sample));
+    let traffic = TrafficRecorder::default();
+    let sampler = sample(hosting.clone(), disks, traffic.clone(), orders.clone(), publish_sample);
+    tasks.spawn("usage sampler", sampler);
     let (publish_moves, open_moves) = watch::channel(None);
     tasks.spawn("slots of moves", moves::limit(hosting.clone(), samples.clone()));
     tasks.spawn("abandoned moves", moves::sweep(hosting.clone(), agent_dir.to_owned(), open_moves));
@@ -98,7 +102,7 @@ pub fn start(
             executor.clone(),
             api,
             history,
-            (slow_log, statements),
+            (slow_log, statements, traffic),
             samples.clone(),
             publish_orders,
             publish_moves,
@@ -111,6 +115,7 @@ pub fn start(
 async fn sample(
     hosting: Hosting,
     mut disks: Option<Disks>,
+    traffic: TrafficRecorder,
     mut orders: LatestOrders,
     publish: watch::Sender<Arc<Sample>>,
 ) {
@@ -130,6 +135,7 @@ async fn sample(
         // agents publish empty samples.
         if disks.is_none() && !hosting.is_ready() {
             publish.send_replace(Arc::default());
+            traffic.clear().await;
             continue;
         }
         let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(hosting.server())).await {
@@ -142,6 +148,11 @@ async fn sample(
             }
         };
         errors::fill(&hosting, &mut sample);
+        if sample.report.connection_limit > 0
+            && let Err(error) = traffic.record(&hosting).await
+        {
+            debug!(error, "cannot measure the traffic");
+        }
         if sample.report.connection_limit > 0 {
             let found = tracker.find(hosting.server(), &sample.report, std::time::Instant::now());
             match timeout(QUERY_TIMEOUT, found).await {
@@ -185,7 +196,7 @@ async fn sync(
     executor: Arc<StepExecutor>,
     api: Api,
     history: History,
-    (slow_log, statements): (SlowLog, Statements),
+    (slow_log, statements, traffic): (SlowLog, Statements, TrafficRecorder),
     mut samples: watch::Receiver<Arc<Sample>>,
     publish: watch::Sender<Option<Arc<Orders>>>,
     publish_moves: watch::Sender<Option<OpenMoves>>,
@@ -235,8 +246,12 @@ async fn sync(
                 continue;
             }
             let (hosting, slow_log, statements) = (hosting.clone(), slow_log.clone(), statements.clone());
+            let traffic = traffic.clone();
             answering.spawn(async move {
-                let mut answer = activity::answer(&hosting, &statements, &question).await;
+                if question.traffic {
+                    return (question.id, traffic.answer(&hosting).await);
+                }
+                let mut answer = activity::answer(&hosting, &statements, &traffic, &question).await;
                 slow_log.add_to(&mut answer, &question);
                 (question.id, answer)
             });

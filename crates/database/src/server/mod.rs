@@ -8,6 +8,7 @@ pub mod connector;
 mod facts;
 pub(crate) mod fence;
 pub mod foreign;
+pub(crate) mod own_sessions;
 pub mod settings;
 pub(crate) mod sharing;
 mod stale_backends;
@@ -462,7 +463,11 @@ impl Server {
 pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     let options = marks::mark(options.clone()).disable_statement_logging();
     match tokio::time::timeout(TIMEOUT, yielding_rarely(options.connect())).await {
-        Ok(session) => session.map_err(without_relay),
+        Ok(Ok(session)) => {
+            own_sessions::note(options.get_database().unwrap_or_default());
+            Ok(session)
+        }
+        Ok(Err(error)) => Err(without_relay(error)),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }
 }

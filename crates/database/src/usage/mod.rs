@@ -12,6 +12,7 @@ pub mod slow;
 pub mod statements;
 mod tables;
 pub mod temp_files;
+pub mod traffic;
 pub(crate) mod whose;
 
 use std::collections::BTreeMap;

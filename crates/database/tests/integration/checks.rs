@@ -11,7 +11,7 @@ use reeve_database::usage::holders::Tracker;
 use reeve_database::usage::load::Sampler;
 use reeve_database::usage::sizes::Sizes;
 use reeve_database::usage::statements::Statements;
-use reeve_database::usage::{dropped_statements, temp_files};
+use reeve_database::usage::{dropped_statements, temp_files, traffic};
 use reeve_database::{Capability, logins, roles, statistics};
 use reeve_domain::TenantId;
 use reeve_domain::access::database_login::Access;
@@ -73,6 +73,16 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     let id = &tenant.spec.id;
     let mut session = postgres.application(&tenant).await;
     run(&mut session, "SELECT name FROM patient").await.unwrap();
+    let used = traffic::read(server).await.unwrap()[id];
+    assert!(used.statement_age_ms.is_some(), "{used:?}");
+    for (sql, why) in [
+        ("-- ping", "a pool's check is no traffic"),
+        ("SET application_name = 'reeve-probe 1'", "a probe is no traffic"),
+    ] {
+        run(&mut session, sql).await.unwrap();
+        assert_eq!(traffic::read(server).await.unwrap()[id].statement_age_ms, None, "{why}");
+    }
+    run(&mut session, "RESET application_name").await.unwrap();
 
     let (_, before) = statistics::load_of_all(server).await.unwrap().remove(0);
     let mut measured = DatabaseMeasurements::default();

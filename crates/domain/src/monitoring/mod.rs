@@ -16,3 +16,4 @@ pub mod redact;
 pub mod sequences;
 pub mod statements;
 pub mod top_tenants;
+pub mod traffic;

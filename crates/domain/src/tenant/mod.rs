@@ -20,6 +20,7 @@ pub mod maintenance;
 pub mod readiness;
 pub mod resolve;
 pub mod sources;
+pub mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -16,6 +16,8 @@ const KINDS_MAX: usize = 32;
 const BUCKET_MS: u64 = 5_000;
 /// The shortest time that a period's errors are compared with.
 const BEFORE_MIN_MS: u64 = 60_000;
+/// How far back `ErrorLog::earlier` looks.
+const EARLIER_MS: u64 = 3_600_000;
 /// The counts are incomplete if the newest line that was read is this old, and more lines are waiting.
 const BEHIND_MS: u64 = 15_000;
 /// The errors of this much time decide whether a tenant is failing.
@@ -62,6 +64,7 @@ type Kinds = BTreeMap<ErrorKind, Series>;
 struct Series {
     /// The time of each bucket's last error, and the number of its errors. The oldest bucket comes first.
     buckets: Vec<(Stamp, u64)>,
+    first: Option<Stamp>,
     total: u64,
     statements: Vec<String>,
     /// The query ids of the statements that timed out or were cancelled, the latest first.
@@ -160,6 +163,19 @@ impl ErrorLog {
     pub fn before(&self, tenant: &TenantId, start: Stamp, now: Stamp) -> Vec<ErrorCount> {
         let length_ms = now.millis_since(start).max(BEFORE_MIN_MS);
         self.during(tenant, Stamp(start.0.saturating_sub(length_ms))..start)
+    }
+
+    /// The kinds of error that a tenant had in the hour before `start`, each with its last known time and no count.
+    /// Unlike `before`, this finds a kind whose first errors are in the bucket that contains `start`.
+    pub fn earlier(&self, tenant: &TenantId, start: Stamp) -> Vec<ErrorCount> {
+        let period = Stamp(start.0.saturating_sub(EARLIER_MS))..start;
+        let kinds = self.tenants.get(tenant).into_iter().flatten();
+        let found = kinds.filter_map(|(kind, series)| {
+            let last = series.during(&period).next_back().map(|(last, _)| last);
+            let last = last.or(series.first).filter(|last| period.contains(last))?;
+            Some(ErrorCount { kind: kind.clone(), count: 0, last, statements: Vec::new() })
+        });
+        found.collect()
     }
 
     fn during(&self, tenant: &TenantId, period: Range<Stamp>) -> Vec<ErrorCount> {
@@ -292,6 +308,7 @@ impl Series {
 
     fn add(&mut self, at: Stamp, count: u64) {
         self.total += count;
+        self.first.get_or_insert(at);
         match self.buckets.binary_search_by_key(&(at.0 / BUCKET_MS), |(last, _)| last.0 / BUCKET_MS) {
             Ok(index) => {
                 let (last, known) = self.buckets[index];
@@ -327,6 +344,19 @@ impl Series {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_that_began_just_before_a_moment_is_an_earlier_error() {
+        let (mut log, known, tenant) = (ErrorLog::default(), Allowlist::default(), TenantId::from_random(1));
+        for (sqlstate, at) in [("23505", 1_000), ("23505", 3_000), ("42703", 3_000)] {
+            let error = LoggedError { sqlstate, ..LoggedError::default() };
+            log.add(&tenant, Stamp(at), &error, &known, Vec::new());
+        }
+        let earlier = log.earlier(&tenant, Stamp(2_000));
+        let earlier: Vec<_> = earlier.iter().map(|one| (one.kind.sqlstate.as_str(), one.last)).collect();
+        assert_eq!(earlier, [("23505", Stamp(1_000))]);
+        assert!(log.earlier(&tenant, Stamp(2 * EARLIER_MS)).is_empty());
+    }
 
     #[test]
     fn a_day_of_errors_that_all_differ_takes_bounded_memory_and_loses_no_count() {

@@ -72,7 +72,7 @@ pub fn comparison(from: &Comparison<'_>) -> v1::RolloutErrors {
         count_before: from.before,
         count_since: from.since,
         new_count: from.new,
-        top_error: from.top.as_ref().map(ToString::to_string).unwrap_or_default(),
+        top_error: from.top.clone().unwrap_or_default(),
         not_checked: from.not_checked.clone().unwrap_or_default(),
     }
 }

@@ -195,6 +195,7 @@ pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
         per_instance: from.per_instance,
         max_failures: from.max_failures,
         max_errors: from.max_errors,
+        watch: from.watch_ms.map(|ms| time::duration(Duration::from_millis(ms))),
         actor: from.actor.clone(),
         create_time: Some(time::timestamp(from.created)),
         end_time: from.ended.map(time::timestamp),

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::traffic::Interval;
 use crate::ids::Stamp;
 use crate::values::Name;
 
@@ -207,6 +208,10 @@ pub struct TenantErrors {
     pub since: Vec<ErrorCount>,
     /// The errors in an equally long time before, and in at least one minute.
     pub before: Vec<ErrorCount>,
+    /// The kinds of error in the hour before, each with its last time and no count.
+    pub earlier: Vec<ErrorCount>,
+    /// Set for a tenant of an external group, which has no counts of errors. The oldest interval comes first.
+    pub intervals: Option<Vec<Interval>>,
     /// The latest time at which one of the agents began to count. `None` if no agent answered.
     pub counted_from: Option<Stamp>,
     /// The members whose errors may be missing, each with the reason.

@@ -1,14 +1,16 @@
-//! Asks agents for the counts of tenants' errors, and checks the errors of rollouts that have a threshold.
+//! Asks agents for the counts of tenants' errors, and checks the errors of the waves that rollouts watch.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use reeve_convert::errors::count_from_wire;
+use reeve_convert::traffic::interval_from_wire;
 use reeve_convert::{history, time};
 use reeve_domain::group::Member;
 use reeve_domain::schema::migration::Order;
 use reeve_domain::schema::migration::rollout::{self, Advance, Comparison, Rollout, Status, Watched};
 use reeve_domain::tenant::errors::{self, TenantErrors};
+use reeve_domain::tenant::traffic;
 use reeve_domain::{Command, Stamp, State, Tenant};
 use reeve_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -33,25 +35,36 @@ pub async fn ask_for_errors(
     since: Stamp,
     deadline: Instant,
 ) -> Result<v1::MemberErrorCounts, &'static str> {
+    let question = v1::ActivityQuestion {
+        tenant_id: tenant.id.to_string(),
+        errors_since_time: Some(time::timestamp(since)),
+        ..Default::default()
+    };
+    ask(node, state, member, question, deadline).await?.error_counts.ok_or(NO_ANSWER)
+}
+
+/// Asks a member that counts errors, and waits until `deadline` at most.
+pub(super) async fn ask(
+    node: &NodeContext,
+    state: &State,
+    member: &Member,
+    question: v1::ActivityQuestion,
+    deadline: Instant,
+) -> Result<v1::MemberActivity, &'static str> {
     if state.is_silent(&member.name) {
         return Err("its agent is not reporting");
     }
     if !member.facts.steps.contains(errors::CAPABILITY) {
         return Err("its agent is too old to count errors, and must be upgraded");
     }
-    let question = v1::ActivityQuestion {
-        tenant_id: tenant.id.to_string(),
-        errors_since_time: Some(time::timestamp(since)),
-        ..Default::default()
-    };
     let deadline = deadline.min(Instant::now() + ANSWER_TIMEOUT);
     match timeout_at(deadline, node.usage.ask(member.name.clone(), question)).await {
-        Ok(Ok(answer)) => answer.error_counts.ok_or(NO_ANSWER),
+        Ok(Ok(answer)) => Ok(answer),
         _ => Err(NO_ANSWER),
     }
 }
 
-/// Adds up a tenant's errors on all members of its group.
+/// Adds up a tenant's errors on all members of its group. An external group has intervals of transactions instead.
 pub async fn tenant_errors(
     node: &NodeContext,
     state: &State,
@@ -60,8 +73,8 @@ pub async fn tenant_errors(
     deadline: Instant,
 ) -> TenantErrors {
     let (mut all, name) = (TenantErrors::default(), &tenant.placement.group);
-    let Some(group) = state.groups.get(name).filter(|_| !state.is_external(name)) else {
-        all.not_checked.push((name.clone(), errors::NO_LOG));
+    let Some(group) = state.groups.get(name) else {
+        all.not_checked.push((name.clone(), NO_ANSWER));
         return all;
     };
     let members: Vec<&Member> = group.servers(state).collect();
@@ -72,7 +85,14 @@ pub async fn tenant_errors(
     let answers = join_all(questions).await;
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
+            Ok(counts) if state.is_external(name) => {
+                all.intervals = Some(counts.intervals.iter().map(interval_from_wire).collect());
+                all.counted_from = history::stamp(counts.start_time);
+                let is_behind = counts.behind || counts.start_time.is_none();
+                all.not_checked.extend(is_behind.then(|| (member.name.clone(), traffic::NOT_READ)));
+            }
             Ok(counts) => {
+                all.earlier.extend(counts.earlier.iter().map(count_from_wire));
                 all.since.extend(counts.since.iter().map(count_from_wire));
                 all.before.extend(counts.before.iter().map(count_from_wire));
                 all.counted_from = all.counted_from.max(history::stamp(counts.start_time));

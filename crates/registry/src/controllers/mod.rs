@@ -31,6 +31,7 @@ mod rotation;
 mod rounds;
 mod sessions;
 mod silence;
+mod traffic;
 mod usage;
 
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub use integrity::IntegrityTracker;
 pub use liveness::{AgentHeartbeat, LivenessTracker};
 pub use replication::advance_replication;
 pub use replication_reports::ReplicationTracker;
+pub use traffic::plan_watch;
 pub use usage::UsageTracker;
 
 use crate::NodeContext;

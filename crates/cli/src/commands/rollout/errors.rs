@@ -70,7 +70,7 @@ impl Errors {
         let page = table(head, self.tenants.iter().map(row)).under("errors before and since the migration");
         match self.tenants.iter().find(|one| one.new > 0) {
             Some(one) => page.over(format!("`reeve tenant errors {}` lists the errors", one.slug)),
-            None => page.over("traffic was not checked, and an idle tenant has no errors"),
+            None => page,
         }
     }
 }
@@ -78,15 +78,4 @@ impl Errors {
 async fn get(session: &Session, rollout: &str) -> Result<Vec<v1::RolloutErrors>, Failure> {
     let request = v1::GetRolloutErrorsRequest { rollout: rollout.to_owned() };
     Ok(session.api()?.usage().get_rollout_errors(session.ask(request)).await?.into_inner().tenants)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_canary_without_errors_may_be_idle() {
-        let page = Errors { tenants: vec![Tenant::default()], ..Errors::default() }.page().plain();
-        assert!(page.contains("traffic was not checked"), "{page}");
-    }
 }

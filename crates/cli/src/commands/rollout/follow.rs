@@ -74,7 +74,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
     });
     let failure = match rollout.state() {
         State::Done | State::RolledBack if failed == 0 => return Ok(()),
-        State::Paused if failed == 0 && rollout.max_errors.is_some() => {
+        State::Paused if failed == 0 => {
             let resume = match rollout.exec {
                 true => "run the same `reeve rollout exec` command again".to_owned(),
                 false => format!("run `reeve rollout resume {id}`; to go back, `reeve rollout rollback {id}`"),

@@ -15,7 +15,7 @@ use crate::session::{Session, duration};
 /// Migrate a channel's tenants: first a canary, then waves
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --canary cho-ray --max-errors 5 --soak 5m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nPinned tenants are skipped, and tenants that are already past the target version are not changed."
+    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --canary cho-ray --max-errors 5 --soak 5m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nIf the channel has traffic, the rollout watches each wave but the last, and pauses if the application has new errors. Pinned tenants are skipped, and tenants that are already past the target version are not changed."
 )]
 pub struct Start {
     /// The channel's name
@@ -44,6 +44,9 @@ pub(super) struct WaveArgs {
     #[arg(long, value_parser = label, value_name = "KEY=VALUE")]
     label: Vec<(String, String)>,
     /// The first wave, as a list of tenants or a number of tenants [default: 1]
+    ///
+    /// With a number, the rollout picks the busiest small tenants. If the tenants that you name have no traffic, one
+    /// tenant that has some goes ahead of its wave.
     #[arg(long, value_delimiter = ',', value_name = "TENANTS|N")]
     canary: Vec<String>,
     /// The waves after the canary [default: 10%,50%]
@@ -60,13 +63,15 @@ pub(super) struct WaveArgs {
     /// Give a number or a percentage. A failed canary always pauses the rollout.
     #[arg(long, default_value = "0", value_name = "N")]
     max_failures: String,
-    /// How long to wait after each wave
+    /// How long to wait after each wave [default: 30s if the wave has traffic]
+    ///
+    /// In that time, new errors of the application pause the rollout. 0s turns the watch off.
     #[arg(long, value_parser = duration, value_name = "TIME")]
     soak: Option<Duration>,
     /// Pause before the next wave if a migrated tenant has more than this many new errors
     ///
-    /// The rollout watches the errors of the first 50 tenants of each wave for the time of --soak, which then defaults
-    /// to 1m. It also pauses if it cannot check the errors, as on an external group.
+    /// This replaces the default rule. An error that has become twice as frequent then counts as new, waves without
+    /// traffic are watched too, and --soak defaults to 1m.
     #[arg(long, value_name = "N")]
     max_errors: Option<u32>,
 }

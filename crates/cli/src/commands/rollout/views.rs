@@ -36,6 +36,9 @@ pub struct Rollout {
     max_failures: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_errors: Option<u32>,
+    /// How long each wave with traffic is watched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    watch_seconds: Option<i64>,
     /// Set only by the commands that ask the agents for the errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     errors: Option<Errors>,
@@ -111,6 +114,7 @@ impl From<v1::Rollout> for Rollout {
             per_instance: wire.per_instance,
             max_failures: wire.max_failures,
             max_errors: wire.max_errors,
+            watch_seconds: wire.watch.map(|watch| watch.seconds),
             errors: None,
             actor: wire.actor,
             create_time: time(wire.create_time),
@@ -126,11 +130,11 @@ impl Rollout {
         Rollout { errors, ..Rollout::from(wire) }
     }
 
-    /// A rollout that has just ended or paused. Only a rollout with a threshold has watched its errors by then.
+    /// A rollout that has just ended or paused. It has its errors only if it has watched them.
     pub(super) async fn stopped(session: &Session, wire: v1::Rollout) -> Rollout {
-        match wire.max_errors {
-            Some(_) => Rollout::with_errors(session, wire).await,
-            None => Rollout::from(wire),
+        match wire.max_errors.is_some() || wire.watch.is_some() {
+            true => Rollout::with_errors(session, wire).await,
+            false => Rollout::from(wire),
         }
     }
 
@@ -181,6 +185,7 @@ impl Show for Rollout {
         let left_alone =
             [(self.pinned, "pinned"), (self.ahead, "ahead")].into_iter().filter(|(count, _)| *count > 0);
         let left_alone: Vec<String> = left_alone.map(|(count, why)| format!("{count} {why}")).collect();
+        let watch = self.watch_seconds.map(|seconds| format!("{seconds} s after each wave that has traffic"));
         let mut page = pairs([
             ("rollout", self.id.clone()),
             ("channel", self.channel.clone()),
@@ -189,6 +194,7 @@ impl Show for Rollout {
             ("drops data", self.drops_data.join("; ")),
             ("detail", self.detail.clone()),
             ("tenants", self.counts()),
+            ("watch", watch.unwrap_or_default()),
             ("max errors", self.max_errors.map(|allowed| allowed.to_string()).unwrap_or_default()),
             ("skipped", left_alone.join(", ")),
             ("started", to_the_second(&self.create_time)),

@@ -10,6 +10,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 
 use super::{Channel, External, GROUP, Options, TIMEOUT};
+use crate::migrations::canary;
 use crate::migrations::fixture::pool;
 
 pub(super) const NO_CONNECT: &str = "42501";
@@ -70,6 +71,7 @@ async fn a_tenant_is_created_suspended_migrated_deleted_and_erased() -> Result<(
     write(&app, "hue", "An").await?;
     is_blocked_and_admitted_again(&external, &app).await.context("admission")?;
     migrates(&external, &app).await.context("migrations")?;
+    canary::is_watched_in_the_servers_counters(&external.fleet).await.context("the canary")?;
     has_personal_logins(&app).context("personal logins")?;
 
     let id = external.id("hue")?;

@@ -141,9 +141,11 @@ impl<'a> Channel<'a> {
     }
 
     /// Runs a command, and checks that it exits with `code` and prints each of `texts`. Wrapped lines are joined
-    /// before the search.
+    /// before the search. A rollout without `--soak` gets `--soak 0s`, because a test's own sessions count as traffic.
     pub fn expect(&self, command: &str, code: i32, texts: &[&str]) -> Result<String> {
-        let (got, output) = self.admin.code_and_output(&format!("{command} --timeout 120s"))?;
+        let has_default_soak = command.starts_with("rollout start ") && !command.contains("--soak");
+        let soak = if has_default_soak { " --soak 0s" } else { "" };
+        let (got, output) = self.admin.code_and_output(&format!("{command}{soak} --timeout 120s"))?;
         println!("$ reeve {command}\n{output}");
         let joined = output.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(

@@ -1,6 +1,7 @@
 //! Tests of migrations, rollouts and drift checks, through the CLI and against real PostgreSQL.
 
 mod atlas;
+pub(crate) mod canary;
 mod drift;
 mod errors;
 mod exec;
@@ -39,6 +40,7 @@ async fn rollouts_stop_at_failures_and_fail_no_transaction() -> Result<()> {
     rollouts::pause_resume_and_roll_back(&fleet).await.context("rollouts")?;
     under_load::expand_backfill_and_contract(&fleet).await.context("under load")?;
     folders_run_as_their_tools_run_them_and_versions_keep_their_names(&fleet).await?;
+    canary::is_watched_in_the_servers_log(&fleet).await.context("the canary")?;
     fleet.shutdown().await
 }
 

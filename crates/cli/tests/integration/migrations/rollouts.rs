@@ -72,7 +72,7 @@ async fn failure_budget(app: &Channel<'_>) -> Result<()> {
     for slug in ["c-eu", "d-eu"] {
         app.sql(slug, "INSERT INTO patient (name) VALUES ('twin'), ('twin')").await?;
     }
-    let start = "rollout start shop --canary a-vn --waves region=eu --max-failures 1 --wait";
+    let start = "rollout start shop --canary a-vn --waves region=eu --max-failures 1 --soak 0s --wait";
     let paused = app.admin.json(start, 9)?;
     ensure!(paused["failed"] == 2 && paused["tenants"][1]["code"] == "23505", "{paused}");
     ensure!(paused["waves"][2]["waiting"] == 2, "{paused}");

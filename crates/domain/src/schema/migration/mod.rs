@@ -21,7 +21,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use self::rollout::Rollout;
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{RolloutId, Stamp, TenantId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -118,6 +118,7 @@ impl Order {
             Order::StartRollout(order) =>
                 Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
                     .since_if(RELEASE_0_4, order.max_errors.is_some())
+                    .since_if(RELEASE_0_5, order.watch.is_some())
                     .implies(&["tenant.migrate"])
                     .detail(move || order.summary()),
             Order::ManageRollout(order) => {
@@ -138,6 +139,7 @@ impl Order {
             Order::ExecRollout(order) =>
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
                     .since_if(RELEASE_0_4, order.start.max_errors.is_some())
+                    .since_if(RELEASE_0_5, order.start.watch.is_some())
                     .implies(&["tenant.migrate", "tenant.export"])
                     .detail(move || order.start.summary()),
             // Policies treat a trial as a separate action. A trial changes no tenant, and must not use up the

@@ -31,6 +31,7 @@ pub enum Decision {
 pub enum Reason {
     Migrations,
     Soak { left_ms: u64 },
+    Watch { left_ms: u64 },
     ErrorCheck,
     Busy { tenant: Slug, operation: OperationId },
     Unreachable { tenant: Slug, group: Name },
@@ -42,6 +43,10 @@ impl fmt::Display for Reason {
         match self {
             Reason::Migrations => write!(f, "waiting for the running migrations"),
             Reason::Soak { left_ms } => write!(f, "the next wave starts in {} s", left_ms.div_ceil(1000)),
+            Reason::Watch { left_ms } => {
+                let left_s = left_ms.div_ceil(1000);
+                write!(f, "watching the migrated tenants for errors; the next wave starts in {left_s} s")
+            }
             Reason::ErrorCheck => write!(f, "checking the errors of the previous wave"),
             Reason::Busy { tenant, operation } => {
                 write!(f, "waiting for operation {operation} of tenant {tenant}")
@@ -72,7 +77,10 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
     }
     if now < rollout.wave_opens {
         let left_ms = rollout.wave_opens.millis_since(now);
-        return Decision::Wait(Reason::Soak { left_ms });
+        return Decision::Wait(match rollout.awaits_error_check {
+            true => Reason::Watch { left_ms },
+            false => Reason::Soak { left_ms },
+        });
     }
     if rollout.awaits_error_check {
         return Decision::Wait(Reason::ErrorCheck);

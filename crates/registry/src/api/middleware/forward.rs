@@ -16,6 +16,7 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::review::{Accepted, SharedReview};
 use reeve_proto::v1::cluster_service_server::ClusterService;
 use reeve_proto::v1::integrity_service_server::IntegrityService;
+use reeve_proto::v1::migration_service_server::MigrationService;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use reeve_proto::v1::usage_service_server::UsageService;
 use reeve_proto::v1::webhook_service_server::WebhookService;
@@ -31,6 +32,7 @@ use crate::api::services::audit_search;
 use crate::api::services::cdc;
 use crate::api::services::cluster::ClusterHandler;
 use crate::api::services::integrity::IntegrityHandler;
+use crate::api::services::migration::MigrationHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
 use crate::api::services::usage::UsageHandler;
@@ -204,6 +206,7 @@ impl ForwardedCallExecutor {
         let (cluster, ctx) = (&self.cluster, &self.cluster.ctx);
         let usage = || UsageHandler { ctx: ctx.clone() };
         let integrity = || IntegrityHandler { ctx: ctx.clone() };
+        let migrations = || MigrationHandler { ctx: ctx.clone() };
         let tenants = || TenantHandler { ctx: ctx.clone() };
         match rpc {
             Rpc::ClusterRemoveNode => {
@@ -222,6 +225,12 @@ impl ForwardedCallExecutor {
             }
             Rpc::IntegritySyncIntegrity => {
                 integrity().sync_integrity(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::MigrationStartRollout => {
+                migrations().start_rollout(request(call, read(rpc, &forwarded)?)).await.map(written)
+            }
+            Rpc::MigrationExecRollout => {
+                migrations().exec_rollout(request(call, read(rpc, &forwarded)?)).await.map(written)
             }
             Rpc::UsageGetGroupUsage => {
                 usage().get_group_usage(request(call, decode(&forwarded)?)).await.map(written)

@@ -32,6 +32,8 @@ impl Demo {
             channel: self.channel().to_owned(),
             canary_tenants: vec![self.hospitals.first().context("no hospital")?.slug.clone()],
             waves: vec!["region".to_owned()],
+            // The hospitals have traffic, so each wave would be watched for half a minute.
+            soak: Some(Default::default()),
             ..Default::default()
         };
         self.fleet.api().migrations().start_rollout(start).await?;

@@ -22,7 +22,7 @@ async fn an_external_tool_migrates_the_template_and_each_tenant() -> Result<()> 
 impl Channel<'_> {
     /// Builds a `rollout exec` command. `flags` must start with the version's name.
     fn exec_command(&self, flags: &str, program: &[&str]) -> Command {
-        let words = format!("rollout exec {} --timeout 300s --name {flags}", self.name);
+        let words = format!("rollout exec {} --timeout 300s --soak 0s --name {flags}", self.name);
         let mut command = self.admin.command(&words);
         command.arg("--").args(program);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

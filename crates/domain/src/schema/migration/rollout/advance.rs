@@ -95,7 +95,7 @@ fn start_migration(
     let migrate =
         Migrate { rollout: Some(rollout.id.clone()), ..Migrate::new(from, rollout.goal(&id), rollout.locks) };
     let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
-    rollout.members.entry(id.clone()).or_insert(Member { wave, from });
+    rollout.members.entry(id.clone()).or_insert(Member { wave, from, has_traffic: false });
     rollout.progressed = at;
     // With background priority, the migration waits for a running backup and for operations requested by users.
     let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
@@ -118,11 +118,13 @@ fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
     match rollout.count(state).first_unfinished() {
         Some(wave) if wave <= rollout.wave => return Change::none(),
         Some(wave) => {
+            let watch_ms = rollout.watch_after_wave(state);
             rollout.wave = wave;
             // A rollback has no soak time.
-            rollout.wave_opens = at.plus_millis(if rollout.is_rolling_back { 0 } else { rollout.soak_ms });
+            let soak_ms = if rollout.is_rolling_back { 0 } else { rollout.soak_ms };
+            rollout.wave_opens = at.plus_millis(soak_ms.max(watch_ms.unwrap_or_default()));
             rollout.progressed = rollout.wave_opens;
-            rollout.awaits_error_check = rollout.max_errors.is_some() && !rollout.is_rolling_back;
+            rollout.awaits_error_check = watch_ms.is_some();
         }
         None => {
             let status = if rollout.is_rolling_back { Status::RolledBack } else { Status::Done };

@@ -1,11 +1,12 @@
 //! Compares the errors of migrated tenants with their errors before the migration, and pauses a rollout that has too
 //! many new errors.
 
-use super::{Move, Rollout, Stage, Status};
+use super::{Move, Rollout, Stage, Status, counters};
 use crate::ids::Stamp;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::tenant::errors::{Cause, ErrorCount, ErrorKind, KEPT_MS, TenantErrors};
+use crate::tenant::traffic::NOT_READ;
 
 /// How many tenants of one wave are watched.
 const WATCHED_MAX: usize = 50;
@@ -13,6 +14,8 @@ const WATCHED_MAX: usize = 50;
 const COMPARABLE_MS: u64 = KEPT_MS / 2;
 /// How long a rollout waits after the soak time for counts that are missing, for example while an agent reconnects.
 const GRACE_MS: u64 = 15_000;
+/// How many new errors a tenant may have in a rollout that has no `max_errors`.
+const ALLOWED_DEFAULT: u32 = 5;
 
 /// A migrated tenant whose errors a rollout watches.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +23,11 @@ pub struct Watched<'a> {
     pub tenant: &'a Tenant,
     /// When the tenant's migration began.
     pub migrated: Stamp,
+    /// When the channel's last rollback ended. Errors before that may have come from the same migration, so they are
+    /// not the application's usual errors.
+    baseline_from: Stamp,
+    /// Whether the rollout has `max_errors`.
+    has_threshold: bool,
 }
 
 /// A tenant's errors before and after its migration.
@@ -28,13 +36,24 @@ pub struct Comparison<'a> {
     pub watched: Watched<'a>,
     pub before: u64,
     pub since: u64,
-    /// The increase of each error that is more than twice as frequent as before. An ordinary error, whose number
-    /// varies by chance, therefore adds nothing.
+    /// The errors that the migration may have caused.
     pub new: u64,
-    /// The error that has increased most.
-    pub top: Option<ErrorKind>,
+    /// The most important of those errors.
+    pub top: Option<String>,
+    /// The errors show that the application is broken, however few they are.
+    pub is_broken: bool,
     /// Why the counts may be incomplete.
     pub not_checked: Option<String>,
+}
+
+/// The figures of a [`Comparison`], from the server's log or from its counters.
+#[derive(Default)]
+pub(super) struct Rise {
+    pub before: u64,
+    pub since: u64,
+    pub new: u64,
+    pub top: Option<String>,
+    pub is_broken: bool,
 }
 
 impl Rollout {
@@ -55,8 +74,17 @@ impl Rollout {
         let done = self.tenants(state).filter(|(_, wave, stage)| {
             *stage == Stage::Done && Some(*wave) == wanted && !self.is_rolling_back
         });
-        let watched = done.map(|(tenant, ..)| Watched { tenant, migrated: self.migrated(state, tenant) });
-        watched.take(WATCHED_MAX).collect()
+        let mut done: Vec<&Tenant> = done.map(|(tenant, ..)| tenant).collect();
+        done.sort_by_key(|tenant| !self.has_traffic(&tenant.id));
+        let rollbacks = super::all(state).filter(|old| old.channel == self.channel && old.is_rolling_back);
+        let baseline_from = rollbacks.filter_map(|old| old.ended).max().unwrap_or_default();
+        let watched = done.into_iter().take(WATCHED_MAX).map(|tenant| Watched {
+            tenant,
+            migrated: self.migrated(state, tenant),
+            baseline_from,
+            has_threshold: self.max_errors.is_some(),
+        });
+        watched.collect()
     }
 
     /// When a tenant's first migration of this rollout began. If that time was not recorded, returns the start of the
@@ -73,23 +101,28 @@ impl Rollout {
     /// Decides whether the rollout pauses or starts its next wave. Returns `None` while it must keep watching. `asked`
     /// is the time before the agents were asked for the counts in `compared`.
     pub fn judge_errors(&self, compared: &[Comparison<'_>], asked: Stamp) -> Option<Move> {
-        let allowed = u64::from(self.max_errors.filter(|_| self.awaits_error_check)?);
-        let worst = compared.iter().filter(|one| one.new > allowed).max_by_key(|one| one.new);
+        if !self.awaits_error_check {
+            return None;
+        }
+        let (allowed, ends) = (u64::from(self.max_errors.unwrap_or(ALLOWED_DEFAULT)), self.watch_ends());
+        let worst =
+            compared.iter().filter(|one| one.is_broken || one.new > allowed).max_by_key(|one| one.new);
         let unchecked = compared.iter().find_map(|one| Some((one.watched.tenant, one.not_checked.as_ref()?)));
         // The text is stored, so it names the tenant by its id. A slug must not outlive the tenant's erasure.
         let problem = match (worst, unchecked) {
             (Some(worst), _) => {
                 let (id, new) = (&worst.watched.tenant.id, worst.new);
-                let top = worst.top.as_ref().map(ToString::to_string).unwrap_or_default();
-                Some(format!(
-                    "tenant {id} has {new} new errors since its migration, {allowed} allowed ({top}); see `reeve tenant \
-                     errors {id}`"
-                ))
+                let errors = match worst.is_broken {
+                    true => "new errors since its migration".to_owned(),
+                    false => format!("{new} new errors since its migration, {allowed} allowed"),
+                };
+                let top = worst.top.as_deref().unwrap_or_default();
+                Some(format!("tenant {id} has {errors} ({top}); see `reeve tenant errors {id}`"))
             }
-            (None, Some((tenant, why))) if asked >= self.wave_opens.plus_millis(GRACE_MS) => {
+            (None, Some((tenant, why))) if asked >= ends.plus_millis(GRACE_MS) => {
                 Some(format!("the errors of tenant {} were not checked: {why}", tenant.id))
             }
-            (None, None) if asked >= self.wave_opens => None,
+            (None, None) if asked >= ends => None,
             (None, _) => return None,
         };
         Some(Move::ErrorsChecked { wave: self.wave, problem })
@@ -102,33 +135,68 @@ impl<'a> Watched<'a> {
         now.millis_since(self.migrated) <= COMPARABLE_MS
     }
 
-    /// Compares the errors since the migration with those before it. Errors of personal logins are left out.
+    /// Compares the errors since the migration with those before it.
     pub fn compare(self, errors: &TenantErrors, now: Stamp) -> Comparison<'a> {
-        let is_counted = |one: &&ErrorCount| one.kind.cause != Cause::PersonalLogin;
-        let total = |all: &[ErrorCount]| all.iter().filter(is_counted).map(|one| one.count).sum::<u64>();
-        let rises = errors.since.iter().filter(is_counted).filter_map(|one| {
-            let before = errors.before.iter().find(|old| old.kind == one.kind).map_or(0, |old| old.count);
-            (one.count > before.saturating_mul(2) && self.is_comparable(now))
-                .then(|| (one.count - before, &one.kind))
-        });
-        let rises: Vec<(u64, &ErrorKind)> = rises.collect();
+        let rise = match &errors.intervals {
+            Some(intervals) => counters::compare(intervals, self.baseline_from, self.migrated),
+            None => Some(self.compare_logged(errors)),
+        };
         let not_checked = match errors.not_checked.first() {
             Some((member, why)) => Some(format!("{member}: {why}")),
             None if !self.is_comparable(now) => Some("it was migrated over 12 hours ago".to_owned()),
             None if errors.counted_from.is_none_or(|from| from > self.migrated) => {
                 Some("an agent has restarted since the migration, and has lost its counts".to_owned())
             }
-            None => None,
+            None => rise.is_none().then(|| NOT_READ.to_owned()),
         };
-        Comparison {
-            watched: self,
+        let Rise { before, since, new, top, is_broken } = match rise.unwrap_or_default() {
+            rise if self.is_comparable(now) => rise,
+            rise => Rise { before: rise.before, since: rise.since, ..Rise::default() },
+        };
+        Comparison { watched: self, before, since, new, top, is_broken, not_checked }
+    }
+
+    /// Compares the errors in the server's log. Errors of personal logins are left out.
+    fn compare_logged(&self, errors: &TenantErrors) -> Rise {
+        let is_counted = |one: &&ErrorCount| one.kind.cause != Cause::PersonalLogin;
+        let total = |all: &[ErrorCount]| all.iter().filter(is_counted).map(|one| one.count).sum::<u64>();
+        let rises = errors.since.iter().filter(is_counted).map(|one| {
+            (!self.has_threshold && is_mismatch(&one.kind), self.new_count(one, errors), &one.kind)
+        });
+        let rises: Vec<(bool, u64, &ErrorKind)> = rises.filter(|(_, new, _)| *new > 0).collect();
+        let top = rises.iter().max();
+        Rise {
             before: total(&errors.before),
             since: total(&errors.since),
-            new: rises.iter().map(|(rise, _)| rise).sum(),
-            top: rises.iter().max().map(|(_, kind)| ErrorKind::clone(kind)),
-            not_checked,
+            new: rises.iter().map(|(_, new, _)| new).sum(),
+            top: top.map(|(.., kind)| kind.to_string()),
+            is_broken: top.is_some_and(|(is_broken, ..)| *is_broken),
         }
     }
+
+    /// How many errors of one kind are new. With a threshold, that is the increase of an error that is more than twice
+    /// as frequent as before. Without one, an error that the application had before is never new, because the number
+    /// of an ordinary error varies with the traffic.
+    fn new_count(&self, one: &ErrorCount, errors: &TenantErrors) -> u64 {
+        let is_usual = |old: &&ErrorCount| old.kind == one.kind && old.last >= self.baseline_from;
+        if self.has_threshold {
+            let before = errors.before.iter().find(is_usual).map_or(0, |old| old.count);
+            return if one.count > before.saturating_mul(2) { one.count - before } else { 0 };
+        }
+        let is_known = errors.before.iter().chain(&errors.earlier).any(|old| is_usual(&old));
+        if is_known || is_of_connection(&one.kind) { 0 } else { one.count }
+    }
+}
+
+/// Whether the error means that the code does not fit the schema. Such an error does not happen by chance.
+fn is_mismatch(kind: &ErrorKind) -> bool {
+    matches!(kind.cause, Cause::Schema | Cause::Permission | Cause::NotNull)
+}
+
+/// Whether the error concerns a login or a connection, as after a failover. No migration causes those.
+fn is_of_connection(kind: &ErrorKind) -> bool {
+    matches!(kind.cause, Cause::Login | Cause::Connections | Cause::ReadOnly)
+        || ["08", "57P"].iter().any(|class| kind.sqlstate.starts_with(class))
 }
 
 /// Applies the result of the check before `wave`. A pause also ends the check, so that a resume starts the wave.

@@ -1,4 +1,4 @@
-//! Rollouts, which migrate a channel's tenants in waves and pause when too many migrations fail.
+//! Rollouts, which migrate a channel's tenants in waves and pause when migrations fail or break the application.
 //!
 //! ```text
 //! running ◄─► paused ─► aborted        any of them ─(rollback)─► running ◄─► paused
@@ -8,12 +8,14 @@
 //! restored during the rollout is migrated like any other.
 
 mod advance;
+mod counters;
 mod errors;
 mod exec;
 mod manage;
 mod new_tenants;
 mod progress;
 mod start;
+mod watch;
 mod waves;
 
 use std::collections::BTreeMap;
@@ -33,6 +35,7 @@ pub(crate) use self::manage::{channel_replaced, pause_restored};
 pub use self::progress::{Counts, Stage, Totals};
 pub(super) use self::start::start;
 pub use self::start::{Budget, PER_INSTANCE, Start};
+pub use self::watch::{Busy, Watch};
 pub use self::waves::{Canary, WAVES_MAX, WaveRule};
 use super::migrate::LockLimits;
 use crate::digest::{self, Hash};
@@ -92,6 +95,9 @@ pub struct Rollout {
     /// The current wave must not start until the errors of the previous wave have been checked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_error_check: bool,
+    /// How long each wave with traffic is watched for new errors. `None` if no tenant had traffic at the start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +129,9 @@ pub struct Member {
     pub wave: u32,
     /// The version to which a rollback returns the tenant.
     pub from: u32,
+    /// Whether the tenant is in [`Watch::busy`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_traffic: bool,
 }
 
 /// Why a tenant was not migrated.

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::watch::{Ranks, Watch};
 use super::waves::{self, Canary, WaveRule};
 use super::{Member, Rollout, Selection, Stage, Status};
 use crate::ids::{RolloutId, Stamp};
@@ -66,6 +67,9 @@ pub struct Start {
     /// See [`Rollout::max_errors`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_errors: Option<u32>,
+    /// `None` if the channel has no traffic, or if the caller wants no watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<Watch>,
 }
 
 impl Start {
@@ -110,6 +114,7 @@ pub(in crate::schema::migration) fn start(
         jobs: None,
         max_errors: order.max_errors,
         awaits_error_check: false,
+        watch_ms: order.watch.as_ref().map(|watch| watch.ms),
     };
     let is_due = |tenant: &&Tenant| {
         tenant.schema.channel == rollout.channel
@@ -126,7 +131,8 @@ pub(in crate::schema::migration) fn start(
     }
     rollout.from = most_common_version(state, &rollout);
     rollout.max_failures = order.max_failures.of(tenants.len());
-    let division = waves::divide(state, tenants, &order.canary, &order.waves)?;
+    let ranks = Ranks::of(order.watch.as_ref());
+    let division = waves::divide(state, tenants, &order.canary, &order.waves, &ranks)?;
     rollout.has_canary = division.has_canary;
     for (wave, (name, tenants)) in (0..).zip(division.waves) {
         rollout.waves.push(name);
@@ -134,7 +140,7 @@ pub(in crate::schema::migration) fn start(
             // Use the tenant's highest version, even if it lacks an earlier version. A rollback must not undo a
             // version that the tenant had applied before the rollout.
             let from = versions::highest(state, tenant);
-            rollout.members.insert(tenant.id.clone(), Member { wave, from });
+            rollout.members.insert(tenant.id.clone(), Member { wave, from, has_traffic: ranks.has(tenant) });
         }
     }
     let totals = rollout.count(state);

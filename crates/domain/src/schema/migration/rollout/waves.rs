@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::region_of;
+use super::watch::Ranks;
 use crate::ids::TenantId;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -69,6 +70,7 @@ pub(super) fn divide<'a>(
     mut tenants: Vec<&'a Tenant>,
     canary: &Canary,
     rules: &[WaveRule],
+    ranks: &Ranks,
 ) -> Result<Division<'a>, Refusal> {
     // Put active tenants with no running operation first, because a canary should have traffic and be able to start
     // at once. Apart from that, tenants stay in id order. Ids are random, so each wave is spread over the groups.
@@ -76,7 +78,10 @@ pub(super) fn divide<'a>(
     let total = tenants.len();
     let mut division = Division { waves: Vec::new(), has_canary: false, left: tenants };
     match canary {
-        Canary::Count(count) => division.take_first("canary".to_owned(), *count as usize),
+        Canary::Count(count) => {
+            ranks.put_first(&mut division.left, *count as usize);
+            division.take_first("canary".to_owned(), *count as usize);
+        }
         Canary::Tenants(ids) => {
             let is_left = |id: &&TenantId| division.left.iter().any(|tenant| tenant.id == **id);
             if let Some(id) = ids.iter().find(|id| total > 0 && !is_left(id)) {
@@ -100,6 +105,9 @@ pub(super) fn divide<'a>(
     }
     let rest = std::mem::take(&mut division.left);
     division.waves.push(("rest".to_owned(), rest));
+    if division.has_canary {
+        ranks.add_busy_canary(&mut division.waves);
+    }
     Ok(division)
 }
 

@@ -29,7 +29,7 @@ fn errors(cause: Cause, before: u64, since: u64) -> TenantErrors {
         since: counts(since),
         before: counts(before),
         counted_from: Some(Stamp(0)),
-        not_checked: Vec::new(),
+        ..TenantErrors::default()
     }
 }
 

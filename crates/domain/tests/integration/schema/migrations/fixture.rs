@@ -71,6 +71,7 @@ pub fn one_wave() -> Start {
         soak_ms: 0,
         locks: LockLimits::default(),
         max_errors: None,
+        watch: None,
     }
 }
 

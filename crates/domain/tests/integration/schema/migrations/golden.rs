@@ -3,7 +3,7 @@
 use reeve_domain::machine::operation::SchedulingOptions;
 use reeve_domain::schema::migration::migrate::{self, LockLimits, Repair};
 use reeve_domain::schema::migration::rollout::{
-    Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule,
+    Action, Advance, Budget, Canary, Manage, Move, Start, Watch, WaveRule,
 };
 use reeve_domain::schema::migration::{Order, change_channel, drift};
 use reeve_domain::{Command, OperationId};
@@ -30,6 +30,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         operation: operation.clone(),
         channel: name("beta"),
     };
+    let busy = Start { watch: Some(Watch { ms: 30_000, busy: vec![tenant.clone()] }), ..one_wave() };
     let check = drift::Start { tenant: tenant.clone(), operation: operation.clone() };
     let start = Start { waves: vec![WaveRule::Percent(10), WaveRule::EachRegion], ..one_wave() };
     let manage = Manage {
@@ -50,6 +51,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Migration.ManageRollout", Order::ManageRollout(manage)),
         ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
         ("Migration.StartRollout.max_errors", Order::StartRollout(Box::new(watching))),
+        ("Migration.StartRollout.watch", Order::StartRollout(Box::new(busy))),
         ("Migration.AdvanceRollout.errors", Order::AdvanceRollout(checked)),
         ("Migration.BuildTemplate", super::exec::build(&cluster(), 50, "1.0")),
         ("Migration.ExecRollout", Order::ExecRollout(Box::new(super::exec::order(1, "1.0")))),

@@ -9,3 +9,4 @@ pub mod histories;
 mod indexes;
 mod new_tenants;
 mod rollouts;
+mod watch;

@@ -10,7 +10,7 @@ use reeve_domain::tenant::Create;
 use reeve_proto::v1;
 use tonic::Status;
 
-use super::{intent, rollouts};
+use super::{intent, rollouts, watch};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
@@ -78,6 +78,7 @@ pub(super) async fn start(
         size_bytes: 0,
         chunks: Vec::new(),
     });
+    let forwarded = wire.clone();
     let start = v1::StartRolloutRequest {
         channel: wire.channel,
         version: wire.version,
@@ -93,8 +94,13 @@ pub(super) async fn start(
         locks: wire.locks,
         ..Default::default()
     };
+    let order = rollouts::parse_start(ctx, call, &start).await?;
+    let Some(start) = watch::add(ctx, call, order, start.soak.is_some()).await? else {
+        let answer: v1::ExecRolloutResponse = ctx.at_leader(call, &forwarded, |_| false).await?;
+        return Ok(answer.rollout.unwrap_or_default());
+    };
     let order = Order::ExecRollout(Box::new(rollout::Exec {
-        start: rollouts::parse_start(ctx, call, &start).await?,
+        start,
         template: template.or(placeholder),
         jobs,
         skip_failed: wire.skip_failed,

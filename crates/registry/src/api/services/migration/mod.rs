@@ -3,6 +3,7 @@
 mod exec;
 pub(super) mod rollouts;
 mod schema_status;
+mod watch;
 
 use reeve_convert::{self as convert, BadField, migration};
 use reeve_domain::machine::request::Key;

@@ -18,7 +18,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::manage_rollout_request::Action as WireAction;
 use tonic::Status;
 
-use super::intent;
+use super::{intent, watch};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -32,7 +32,7 @@ const SOAK_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 const WATCH_DEFAULT: Duration = Duration::from_secs(60);
 /// The longest soak time of such a rollout. The agents must keep the errors of this time, of the wave before it, and
 /// of an equally long time before the wave.
-const WATCH_MAX: Duration = Duration::from_secs(6 * 3_600);
+pub(super) const WATCH_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// The maximum length of a request's list of regions, and of its list of canary tenants.
 const NAMED_MAX: usize = 256;
 const TENANTS_SHOWN_MAX: usize = 200;
@@ -43,7 +43,12 @@ pub(super) async fn start(
     wire: v1::StartRolloutRequest,
 ) -> Result<v1::Rollout, Status> {
     let key = ctx.key(call, &wire)?;
-    let order = Order::StartRollout(Box::new(parse_start(ctx, call, &wire).await?));
+    let order = parse_start(ctx, call, &wire).await?;
+    let Some(order) = watch::add(ctx, call, order, wire.soak.is_some()).await? else {
+        let answer: v1::StartRolloutResponse = ctx.at_leader(call, &wire, |_| false).await?;
+        return Ok(answer.rollout.unwrap_or_default());
+    };
+    let order = Order::StartRollout(Box::new(order));
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
@@ -85,6 +90,7 @@ pub(super) async fn parse_start(
         max_failures: migration::budget_from_wire(&wire.max_failures)?.unwrap_or(Budget::Count(0)),
         soak_ms: soak.as_millis() as u64,
         max_errors: wire.max_errors,
+        watch: None,
         locks: migration::locks_from_wire(wire.locks)?,
         canary: canary(ctx, call, wire).await?,
     })

@@ -73,7 +73,8 @@ pub(super) async fn of_rollout(
     let (watched, canaries) = watched(&state, rollouts::find_visible(&state, call, &wire.rollout)?);
     let compared = compare_errors(&ctx.node, &state, watched, call.deadline - MARGIN).await;
     let shown = compared.iter().enumerate();
-    let shown = shown.filter(|(index, one)| *index < canaries || one.new > 0 || one.not_checked.is_some());
+    let shown =
+        shown.filter(|(index, one)| *index < canaries || one.top.is_some() || one.not_checked.is_some());
     Ok(v1::GetRolloutErrorsResponse { tenants: shown.map(|(_, one)| convert::comparison(one)).collect() })
 }
 
@@ -82,7 +83,7 @@ fn watched<'a>(state: &'a State, rollout: &'a Rollout) -> (Vec<Watched<'a>>, usi
     let mut all = rollout.watched_canaries(state);
     all.retain(|one| one.is_comparable(wall()));
     let canaries = all.len();
-    if rollout.max_errors.is_some() {
+    if rollout.watches() {
         for one in rollout.watched_before_wave(state) {
             if one.is_comparable(wall()) && all.iter().all(|known| known.tenant.id != one.tenant.id) {
                 all.push(one);

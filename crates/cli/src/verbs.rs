@@ -97,7 +97,7 @@ pub const VERBS: &[Verb] = &[
     verb("rollout exec", Changes, ITEM).reason(),
     verb("rollout ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("rollout status", Reads, ITEM).aliases(&["show", "get"]),
-    verb("rollout pause", Changes, ITEM),
+    verb("rollout pause", Changes, ITEM).reason(),
     verb("rollout resume", Changes, ITEM).reason(),
     verb("rollout abort", Destroys, ITEM),
     verb("rollout rollback", Destroys, ITEM).reason(),

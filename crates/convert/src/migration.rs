@@ -186,7 +186,7 @@ pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
         from_version_name: versions::name(state, &from.channel, from.from).to_owned(),
         down_versions: from.down_versions(state),
         rolling_back: from.is_rolling_back,
-        detail: from.detail.clone(),
+        detail: from.why_with_slugs(state),
         waves: waves.collect(),
         current_wave: from.wave,
         pinned_count: totals.pinned,

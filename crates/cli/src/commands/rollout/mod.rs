@@ -49,7 +49,7 @@ enum Verb {
         wait: bool,
     },
     /// Pause a rollout; running migrations continue, and no new ones start
-    #[command(after_help = "Examples:\n  reeve rollout pause shop")]
+    #[command(after_help = "Examples:\n  reeve rollout pause shop --reason 'slow queries in the canary'")]
     Pause(Target),
     /// Resume a paused rollout and retry its failed tenants
     #[command(

@@ -251,6 +251,7 @@ impl Show for Rollouts {
             cut("TENANTS"),
             cut("STARTED"),
             wide("BY"),
+            wrap("DETAIL"),
         ];
         let row = |one: &Rollout| {
             let started = to_the_second(&one.create_time);
@@ -262,6 +263,7 @@ impl Show for Rollouts {
                 one.counts(),
                 started,
                 one.actor.clone(),
+                one.detail.clone(),
             ]
         };
         table(head, self.rollouts.iter().map(row))

@@ -159,7 +159,9 @@ async fn manages_a_rollout(admin: &Person<'_>) -> Result<()> {
     let down = ("2_phone.down.sql", "ALTER TABLE patient DROP phone;");
     app.push(&[("2_phone.sql", "SELECT 1;\nALTER TABLE patinet ADD phone text;"), down])?;
     app.expect("rollout start clinic --canary cho-ray --soak 1h --wait", 9, &[])?;
-    admin.sees("/rollouts", 200, &["clinic 1_init → 2_phone paused", "1 failed"]).await?;
+    admin
+        .sees("/rollouts", 200, &["clinic 1_init → 2_phone paused", "the canary failed", "1 failed"])
+        .await?;
     admin.sees("/rollouts/clinic", 200, &["Failed tenants", "2_phone.sql:2", "canary current"]).await?;
     admin.sees("/operations?state=undone&tenant=cho-ray", 200, &["Migrate schema cho-ray"]).await?;
 

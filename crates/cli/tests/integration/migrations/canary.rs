@@ -68,6 +68,7 @@ async fn breaks(app: &Channel<'_>, file: &str, why: &str) -> Result<()> {
     app.push(&[(file, "ALTER TABLE note RENAME body TO content;")])?;
     let paused = roll_out(app, "", 9)?;
     ensure!(paused["detail"].to_string().contains(why), "{paused}");
+    app.expect("rollout ls notes", 0, &["paused", "notes-busy"])?;
     app.eventually("alert ls", |alerts| alerts.to_string().contains(why)).await?;
     app.expect("rollout abort notes", 0, &[]).map(drop)
 }

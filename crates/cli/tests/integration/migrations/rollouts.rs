@@ -55,7 +55,7 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
         rollout["tenants"][0]["detail"].to_string().contains("waiting for a lock")
     };
     app.eventually("rollout status shop", waits).await?;
-    app.expect("rollout pause shop", 0, &["paused by"])?;
+    app.expect("rollout pause shop --reason lunch", 0, &["paused by", ": lunch"])?;
     long.rollback().await?;
     app.expect("rollout status shop --wait", 9, &["1 of 5 done"])?;
     app.onboard("eu", &["f-eu"]).await?;

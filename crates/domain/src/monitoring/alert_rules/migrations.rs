@@ -16,8 +16,10 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec
     let mut alerts: BTreeMap<_, Vec<Occurrence>> = BTreeMap::new();
     for rollout in rollout::all(state) {
         let why = match rollout.status {
-            Status::Halted => rollout.detail.as_str(),
-            Status::Running if now.millis_since(rollout.progressed) >= STUCK_MS => "no progress for an hour",
+            Status::Halted => rollout.why(state),
+            Status::Running if now.millis_since(rollout.progressed) >= STUCK_MS => {
+                "no progress for an hour".to_owned()
+            }
             _ => continue,
         };
         let stuck = Occurrence { tenant: None, detail: format!("{}: {why}", rollout.id) };

@@ -124,6 +124,7 @@ impl Order {
             Order::ManageRollout(order) => {
                 let name = order.action.audit_name();
                 Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
+                    .since_if(RELEASE_0_5, !order.reason.is_empty())
                     .checked_as(name)
                     .implies_if(&["tenant.migrate"], order.action.migrates())
             }
@@ -203,7 +204,7 @@ pub(crate) fn apply(
         }
         Order::ManageRollout(order) => {
             let id = rollout::find(state, &order.rollout)?.id.clone();
-            Ok((rollout::manage(state, at, actor, &id, order.action)?, Answer::Rollout(id)))
+            Ok((rollout::manage(state, at, actor, &id, order.action, &order.reason)?, Answer::Rollout(id)))
         }
         Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
     }

@@ -35,7 +35,7 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
         [
             link(path(&["rollouts", &rollout.id]), &rollout.channel),
             versions(rollout),
-            state_badge(visit, rollout),
+            lines([state_badge(visit, rollout), message(&rollout.detail)]),
             progress(visit, &rollout.waves),
             visit.relative(rollout.create_time),
         ]

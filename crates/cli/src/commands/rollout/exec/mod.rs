@@ -196,7 +196,13 @@ async fn pause(session: &Session, id: &str, failure: Failure) -> Failure {
     let Ok(api) = session.api() else {
         return failure;
     };
-    match api.migrations().manage_rollout(session.ask(request)).await {
+    let why = match failure.exit {
+        Exit::Interrupted => "`reeve rollout exec` was interrupted",
+        Exit::TimedOut => "`reeve rollout exec` reached its --timeout",
+        _ => "`reeve rollout exec` failed; its output has the error",
+    };
+    let request = reeve_proto::audit_reason::with(session.ask(request), why);
+    match api.migrations().manage_rollout(request).await {
         Ok(_) => failure.doing(format!("{id} is paused")),
         Err(_) => failure,
     }

@@ -96,6 +96,7 @@ async fn interruption(app: &Channel<'_>) -> Result<()> {
     check(running.wait_with_output()?, 130, &["is paused", "run this again"])?;
     app.eventually("rollout status code", |status| status.to_string().contains("COMMAND_INTERRUPTED"))
         .await?;
+    app.expect("rollout status code", 0, &["`reeve rollout exec` was interrupted"])?;
     app.wait_sleepers("b-eu", "0").await?;
     app.expect_versions("a-vn=3 b-eu=2")?;
 

@@ -87,7 +87,7 @@ fn resume(
     skip_failed: bool,
 ) -> Result<Rollout, Refusal> {
     let action = Action::Resume { skip_failed, max_failures: Some(start.max_failures) };
-    super::manage(state, at, actor, &open.id, action)?;
+    super::manage(state, at, actor, &open.id, action, "")?;
     let wave_opens = open.wave_opens.max(at);
     Ok(Rollout {
         actor: actor.to_owned(),

@@ -16,6 +16,9 @@ pub struct Manage {
     /// A rollout's id or a channel's name. A channel's name selects that channel's latest rollout.
     pub rollout: String,
     pub action: Action,
+    /// Why the operator pauses the rollout.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +57,7 @@ pub(in crate::schema::migration) fn manage(
     actor: &str,
     id: &RolloutId,
     action: Action,
+    reason: &str,
 ) -> Result<Change, Refusal> {
     let mut rollout = super::find(state, id.as_str())?.clone();
     match action {
@@ -63,10 +67,7 @@ pub(in crate::schema::migration) fn manage(
                 rollout.refuse(format!("start a new one with `reeve rollout start {}`", rollout.channel))
             );
         }
-        Action::Pause => {
-            rollout.status = Status::Paused;
-            rollout.detail = format!("paused by {actor}");
-        }
+        Action::Pause => rollout.pause(state, actor, reason),
         Action::Resume { skip_failed, max_failures } => {
             let kept = rollout.failures.iter().filter(|(_, failure)| skip_failed || failure.is_skipped);
             let skipped = |failure: &Failure| Failure { is_skipped: true, ..failure.clone() };

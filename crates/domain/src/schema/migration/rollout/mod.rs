@@ -13,6 +13,7 @@ mod errors;
 mod exec;
 mod manage;
 mod new_tenants;
+mod pause;
 mod progress;
 mod start;
 mod watch;

@@ -81,7 +81,7 @@ pub fn start(world: &mut TestCluster, order: Start) -> Applied {
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action })))
+    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action, reason: String::new() })))
 }
 
 pub fn latest(world: &TestCluster) -> &Rollout {

@@ -36,7 +36,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let manage = Manage {
         rollout: "ehr".into(),
         action: Action::Resume { skip_failed: true, max_failures: Some(Budget::Percent(2)) },
+        reason: String::new(),
     };
+    let pause = Manage { rollout: "ehr".into(), action: Action::Pause, reason: "slow queries".into() };
     let advance = Advance { rollout: start.id.clone(), next: Move::Migrate { tenant, operation } };
     let watching = Start { max_errors: Some(5), ..one_wave() };
     let next = Move::ErrorsChecked { wave: 1, problem: Some("new errors".to_owned()) };
@@ -49,6 +51,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Migration.StartDriftCheck", Order::StartDriftCheck(check)),
         ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
         ("Migration.ManageRollout", Order::ManageRollout(manage)),
+        ("Migration.ManageRollout.reason", Order::ManageRollout(pause)),
         ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
         ("Migration.StartRollout.max_errors", Order::StartRollout(Box::new(watching))),
         ("Migration.StartRollout.watch", Order::StartRollout(Box::new(busy))),

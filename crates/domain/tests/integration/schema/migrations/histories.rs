@@ -215,8 +215,11 @@ fn versions_applied_after_a_missing_version_are_kept_and_never_rolled_back() {
     let id = rollout.id.clone();
     start(&mut world, rollout).outcome.unwrap();
     assert_eq!(world.state.migrations.rollouts[&id].members[&tenant(1)].from, 7);
-    let abort =
-        reeve_domain::schema::migration::rollout::Manage { rollout: "late".into(), action: Action::Abort };
+    let abort = reeve_domain::schema::migration::rollout::Manage {
+        rollout: "late".into(),
+        action: Action::Abort,
+        reason: String::new(),
+    };
     world.say(Command::Migration(Order::ManageRollout(abort))).outcome.unwrap();
 
     migrate(&mut world, "5").unwrap();

@@ -8,5 +8,6 @@ pub mod golden;
 pub mod histories;
 mod indexes;
 mod new_tenants;
+mod pauses;
 mod rollouts;
 mod watch;

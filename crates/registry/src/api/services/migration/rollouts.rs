@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, migration};
+use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::request::Key;
@@ -139,7 +140,9 @@ pub(super) async fn manage(
         WireAction::Abort => Action::Abort,
         WireAction::Rollback => Action::Rollback,
     };
-    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action });
+    let keeps_reason = action == Action::Pause && ctx.state().cluster.version >= RELEASE_0_5;
+    let reason = if keeps_reason { call.reason.clone() } else { String::new() };
+    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action, reason });
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
@@ -247,12 +250,6 @@ async fn detailed(
             schema::migration::plan::plan(state, found, &liveness, controllers::now(state))
     {
         shown.detail = reason.to_string();
-    }
-    // The stored reason for a pause names a tenant by its id. Show the slug instead.
-    if found.status == rollout::Status::Halted && found.max_errors.is_some() {
-        for watched in found.watched_before_wave(state) {
-            shown.detail = shown.detail.replace(watched.tenant.id.as_str(), watched.tenant.slug.as_str());
-        }
     }
     let running = found.tenants(state).filter(|(.., stage)| *stage == Stage::Running);
     let running = running.map(|(tenant, ..)| running_tenant(state, &liveness, tenant));

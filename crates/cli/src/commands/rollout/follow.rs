@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Args;
 use reeve_client::v1;
 use reeve_client::v1::rollout::State;
 use tokio::time::Instant;
@@ -15,6 +16,17 @@ use crate::session::{Colour, Session};
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The shortest interval between progress lines within a wave.
 const PRINT_EVERY: Duration = Duration::from_secs(2);
+
+/// Whether a command waits for the rollout that it sets running.
+#[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    /// Show the rollout's progress until it ends or pauses (the default)
+    #[arg(long, overrides_with = "no_wait")]
+    wait: bool,
+    /// Do not wait for the rollout; print its state now
+    #[arg(long, overrides_with = "wait")]
+    pub no_wait: bool,
+}
 
 /// Waits until the rollout has ended or is paused, and then until its running migrations have finished. Returns the
 /// rollout.

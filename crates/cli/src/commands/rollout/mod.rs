@@ -53,7 +53,7 @@ enum Verb {
     Pause(Target),
     /// Resume a paused rollout and retry its failed tenants
     #[command(
-        after_help = "Examples:\n  reeve rollout resume shop --wait\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIf the rollout is waiting after a wave (--soak), this command ends the wait."
+        after_help = "Examples:\n  reeve rollout resume shop\n  reeve rollout resume shop --skip-failed --max-failures 5\n\nIf the rollout is waiting after a wave (--soak), this command ends the wait."
     )]
     Resume {
         #[command(flatten)]
@@ -64,16 +64,15 @@ enum Verb {
         /// A new failure budget: a number of tenants, or a percentage
         #[arg(long, value_name = "N")]
         max_failures: Option<String>,
-        /// Show the rollout's progress until it ends or pauses
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        wait: follow::WaitArgs,
     },
     /// End a rollout, and leave every tenant at its current version
     #[command(after_help = "Examples:\n  reeve rollout abort shop")]
     Abort(Target),
     /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
-        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nThis command lists the down scripts and the data that they drop. On a terminal, it then asks for confirmation. After the rollback, new tenants get the earlier version, even if you push a newer version. This lasts until a rollout finishes with most tenants at a later version."
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop\n\nThis command lists the down scripts and the data that they drop. On a terminal, it then asks for confirmation. After the rollback, new tenants get the earlier version, even if you push a newer version. This lasts until a rollout finishes with most tenants at a later version."
     )]
     Rollback {
         #[command(flatten)]
@@ -81,9 +80,8 @@ enum Verb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Show the rollout's progress until it ends or pauses
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        wait: follow::WaitArgs,
     },
 }
 
@@ -116,7 +114,7 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
                 max_failures: max_failures.unwrap_or_default(),
                 ..only(Action::Resume)
             };
-            manage(session, target, request, "resumed", wait).await
+            manage(session, target, request, "resumed", !wait.no_wait).await
         }
         Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
         Verb::Rollback { mut target, yes, wait } => {
@@ -131,7 +129,7 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
                 // request id, the real request must succeed.
                 _ => {}
             }
-            manage(session, target, only(Action::Rollback), "rolled back", wait).await
+            manage(session, target, only(Action::Rollback), "rolled back", !wait.no_wait).await
         }
     }
 }

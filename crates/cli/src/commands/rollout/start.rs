@@ -6,6 +6,7 @@ use clap::Args;
 use reeve_client::v1;
 use reeve_convert::time;
 
+use super::follow::WaitArgs;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::locks::LockArgs;
 use crate::commands::schema;
@@ -15,7 +16,7 @@ use crate::session::{Session, duration};
 /// Migrate a channel's tenants: first a canary, then waves
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout start shop --wait\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m\n  reeve rollout start shop --canary cho-ray --max-errors 5 --soak 5m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nIf the channel has traffic, the rollout watches each wave but the last, and pauses if the application has new errors. Pinned tenants are skipped, and tenants that are already past the target version are not changed."
+    after_help = "Examples:\n  reeve rollout start shop\n  reeve rollout start shop --to V12 --dry-run\n  reeve rollout start shop --canary staging --waves region --soak 30m --no-wait\n  reeve rollout start shop --canary cho-ray --max-errors 5 --soak 5m\n  reeve rollout start shop --waves tier=free,25% --per-instance 8 --max-failures 2%\n\nIf the channel has traffic, the rollout watches each wave but the last, and pauses if the application has new errors. Pinned tenants are skipped, and tenants that are already past the target version are not changed."
 )]
 pub struct Start {
     /// The channel's name
@@ -27,9 +28,8 @@ pub struct Start {
     waves: WaveArgs,
     #[command(flatten)]
     locks: LockArgs,
-    /// Show the rollout's progress until it ends or pauses
-    #[arg(long)]
-    wait: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -125,5 +125,5 @@ pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
     } else if rollout.state() == v1::rollout::State::Running {
         session.say(&format!("{0}  (reeve rollout status {0} --wait)", rollout.id));
     }
-    super::answer(session, rollout, args.trial, "started", args.wait).await
+    super::answer(session, rollout, args.trial, "started", !args.wait.no_wait).await
 }

@@ -60,7 +60,7 @@ async fn application(app: &Channel<'_>, statements: &'static [&'static str]) -> 
 }
 
 fn roll_out(app: &Channel<'_>, flags: &str, code: i32) -> Result<Value> {
-    app.admin.json(&format!("rollout start notes --wait --timeout 120s{flags}"), code)
+    app.admin.json(&format!("rollout start notes --timeout 120s{flags}"), code)
 }
 
 /// Renames the column that the application reads, and checks that the rollout pauses and says why.

@@ -115,7 +115,7 @@ async fn a_sequence_that_is_behind_is_noticed(app: &Channel<'_>, pool: &PgPool) 
 
 async fn a_dropped_column_is_noticed(app: &Channel<'_>, pool: &PgPool) -> Result<()> {
     app.push(&[("2_drop.sql", "ALTER TABLE ward DROP phone;")])?;
-    app.expect("rollout start ward --canary hue --max-errors 3 --soak 10m", 0, &["running"])?;
+    app.expect("rollout start ward --canary hue --max-errors 3 --soak 10m --no-wait", 0, &["running"])?;
     let mut failures = 0;
     for _ in 0..3_000 {
         failures += u32::from(pool.execute("SELECT phone FROM ward").await.is_err());

@@ -52,7 +52,7 @@ async fn a_rollout_survives_losses_and_applies_nothing_twice() -> Result<()> {
             }
         }
         app.push(&[(&format!("{version}_run.sql"), &sql)])?;
-        app.expect("rollout start app --canary a-vn", 0, &[])?;
+        app.expect("rollout start app --canary a-vn --no-wait", 0, &[])?;
         match moment {
             Moment::AfterCommit => {
                 until("the failpoint", TIMEOUT, async || Ok(here.exists().then_some(()))).await?

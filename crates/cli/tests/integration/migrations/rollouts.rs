@@ -31,7 +31,7 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     app.eventually("alert ls", |alerts| alerts.to_string().contains("RolloutStuck")).await?;
 
     app.push(&[("2_phone.sql", PHONE)])?;
-    app.expect("rollout resume shop --wait", 0, &["4 of 4 done"])?;
+    app.expect("rollout resume shop", 0, &["4 of 4 done"])?;
     app.expect_sql("d-eu", "SELECT count(phone) FROM patient", "0").await?;
     app.expect("rollout ls", 0, &["shop 1_init to 2_phone done"]).map(drop)
 }
@@ -50,7 +50,7 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     app.fleet.add_backup_stores(0).await?;
     app.expect("backup create a-vn", 0, &[])?;
     let long = app.long_transaction("a-vn").await?;
-    app.expect("rollout start shop --canary a-vn", 0, &["running"])?;
+    app.expect("rollout start shop --canary a-vn --no-wait", 0, &["running"])?;
     let waits = |rollout: &serde_json::Value| {
         rollout["tenants"][0]["detail"].to_string().contains("waiting for a lock")
     };

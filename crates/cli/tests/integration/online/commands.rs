@@ -152,7 +152,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
     ensure!(code == Some(7) && output.contains("maintenance window"), "{output}");
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
-    app.expect("rollout start app", 0, &[])?;
+    app.expect("rollout start app --no-wait", 0, &[])?;
     // The rollout must not migrate the tenant during the move. Give the rollout time to act before checking.
     tokio::time::sleep(Duration::from_secs(2)).await;
     app.expect_versions("hue=1")?;

@@ -13,7 +13,7 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::Migrate;
-use crate::schema::migration::{rollout, versions};
+use crate::schema::migration::{drift, rollout, versions};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -107,6 +107,7 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     if state.schemas.get(&order.channel).is_some_and(has_work) {
         channel.repeatables_changed = Some(at);
     }
+    drift::request_after_repair(state, order, &channel);
     state.schemas.insert(order.channel.clone(), Arc::new(channel));
     rollout::channel_replaced(state, &order.channel);
     chunk::update_references(state, at);

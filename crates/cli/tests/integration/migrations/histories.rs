@@ -214,10 +214,9 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     let corrected = to_int("regexp_replace(code, '[^0-9]', '', 'g')");
     push(&app, &[("V2__code.sql", &corrected)], "--replace", 2, &["push with --repair"])?;
     push(&app, &[], "--repair", 0, &["repaired", "V2__code"])?;
-    app.expect("rollout resume app", 0, &[])?;
-    app.expect("rollout status app --wait", 0, &[])?;
-    app.expect_sql("two", "SELECT code FROM patient", "700").await?;
     app.expect("audit tail -o json", 0, &["repair V2__code to checksum"])?;
+    app.expect("rollout resume app", 0, &[])?;
+    app.expect_sql("two", "SELECT code FROM patient", "700").await?;
 
     // `B3__all.sql` is a Flyway baseline that replaces V1 to V3 for new tenants. It is pushed together with V3.
     let files = [

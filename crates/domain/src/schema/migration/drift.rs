@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::migrate::is_in_use;
 use super::{clip, versions};
+use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{
@@ -12,6 +13,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::schema::{Channel, Migration, Push};
 use crate::values::Name;
 
 /// The maximum number of differences that are stored for one tenant.
@@ -73,6 +75,25 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
     };
     state.migrations.drift_requests.extend(tenants);
     Ok(change)
+}
+
+/// Queues checks of the tenants that have run the old text of a file which `push` repairs, because the new text may
+/// build other objects. `repaired` is the channel after the push, and must not have been stored yet.
+pub(in crate::schema) fn request_after_repair(state: &mut State, push: &Push, repaired: &Channel) {
+    let Some(stored) = state.schemas.get(&push.channel).filter(|_| state.cluster.version >= RELEASE_0_5)
+    else {
+        return;
+    };
+    let is_repaired = |(old, new): (&Migration, &Migration)| {
+        push.repair.contains(&old.name) && old.file.checksum != new.file.checksum
+    };
+    let Some(first) = stored.versions.iter().zip(&repaired.versions).position(is_repaired) else {
+        return;
+    };
+    let of_channel = state.tenants.values().filter(|t| t.schema.channel == push.channel && is_in_use(t));
+    let applied = of_channel.filter(|t| versions::highest(state, t) as usize > first);
+    let tenants: Vec<TenantId> = applied.map(|t| t.id.clone()).collect();
+    state.migrations.drift_requests.extend(tenants);
 }
 
 /// The controller's command to start a queued check.

@@ -111,7 +111,11 @@ fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
     let mut world = upgraded();
     assert_refused(push(&mut world, push_of(changed)), "push with --repair");
     assert_refused(push(&mut world, repair("a b2 c2 d e f g", "b")), "c, has changed");
+    let mut unapplied = world.clone();
+    push(&mut unapplied, repair("a b c d e f g2", "g")).unwrap();
+    assert!(unapplied.state.migrations.drift_requests.is_empty());
     assert!(push(&mut world, repair(changed, "b")).unwrap());
+    assert_eq!(world.state.migrations.drift_requests.len(), 6, "tenants that ran the old text are checked");
     assert!(!push(&mut world, repair(changed, "b")).unwrap());
     assert!(push(&mut world, repair("a b3 c d e f g2", "b g")).unwrap());
     assert_eq!(contents(&world), "a b3 c d e f g2");

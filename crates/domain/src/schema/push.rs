@@ -13,7 +13,7 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::Migrate;
-use crate::schema::migration::{new_versions, rollout, versions};
+use crate::schema::migration::{drift, new_versions, rollout, versions};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
@@ -111,6 +111,7 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     if state.schemas.get(&order.channel).is_some_and(has_work) {
         channel.repeatables_changed = Some(at);
     }
+    drift::request_after_repair(state, order, &channel);
     if let Some(before) = state.schemas.insert(order.channel.clone(), Arc::new(channel)) {
         rollout::files_pushed(state, &order.channel, &before);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Args;
 use reeve_client::v1;
 use reeve_client::v1::rollout::State;
 use reeve_domain::schema::migration::data_loss::DATA_LOSS;
@@ -16,6 +17,17 @@ use crate::session::{Colour, Session};
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The shortest interval between progress lines within a wave.
 const PRINT_EVERY: Duration = Duration::from_secs(2);
+
+/// Whether a command waits for the rollout that it sets running.
+#[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    /// Show the rollout's progress until it ends or pauses (the default)
+    #[arg(long, overrides_with = "no_wait")]
+    wait: bool,
+    /// Do not wait for the rollout; print its state now
+    #[arg(long, overrides_with = "wait")]
+    pub no_wait: bool,
+}
 
 /// Waits until the rollout has ended or is paused, and then until its running migrations have finished. Returns the
 /// rollout.
@@ -85,7 +97,7 @@ pub(super) fn verdict(rollout: &v1::Rollout) -> Result<(), Failure> {
             };
             Failure::new(Exit::NeedsPerson, format!("{id} is paused"), &rollout.detail).fix(fix)
         }
-        State::Paused if failed == 0 && rollout.max_errors.is_some() => {
+        State::Paused if failed == 0 => {
             let resume = match rollout.exec {
                 true => "run the same `reeve rollout exec` command again".to_owned(),
                 false => format!("run `reeve rollout resume {id}`; to go back, `reeve rollout rollback {id}`"),

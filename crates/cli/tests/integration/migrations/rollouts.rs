@@ -31,7 +31,7 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     app.eventually("alert ls", |alerts| alerts.to_string().contains("RolloutStuck")).await?;
 
     app.push(&[("2_phone.sql", PHONE)])?;
-    app.expect("rollout resume shop --wait", 0, &["4 of 4 done"])?;
+    app.expect("rollout resume shop", 0, &["4 of 4 done"])?;
     app.expect_sql("d-eu", "SELECT count(phone) FROM patient", "0").await?;
     app.expect("rollout ls", 0, &["shop 1_init to 2_phone done"]).map(drop)
 }
@@ -51,12 +51,12 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     app.fleet.add_backup_stores(0).await?;
     app.expect("backup create a-vn", 0, &[])?;
     let long = app.long_transaction("a-vn").await?;
-    app.expect("rollout start shop --canary a-vn", 0, &["running"])?;
+    app.expect("rollout start shop --canary a-vn --no-wait", 0, &["running"])?;
     let waits = |rollout: &serde_json::Value| {
         rollout["tenants"][0]["detail"].to_string().contains("waiting for a lock")
     };
     app.eventually("rollout status shop", waits).await?;
-    app.expect("rollout pause shop", 0, &["paused by"])?;
+    app.expect("rollout pause shop --reason lunch", 0, &["paused by", ": lunch"])?;
     long.rollback().await?;
     app.expect("rollout status shop --wait", 9, &["1 of 5 done"])?;
     app.onboard("eu", &["f-eu"]).await?;
@@ -76,7 +76,7 @@ async fn failure_budget(app: &Channel<'_>) -> Result<()> {
     for slug in ["c-eu", "d-eu"] {
         app.sql(slug, "INSERT INTO patient (name) VALUES ('twin'), ('twin')").await?;
     }
-    let start = "rollout start shop --canary a-vn --waves region=eu --max-failures 1 --wait";
+    let start = "rollout start shop --canary a-vn --waves region=eu --max-failures 1 --soak 0s --wait";
     let paused = app.admin.json(start, 9)?;
     ensure!(paused["failed"] == 2 && paused["tenants"][1]["code"] == "23505", "{paused}");
     ensure!(paused["waves"][2]["waiting"] == 2, "{paused}");

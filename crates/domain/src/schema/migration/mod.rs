@@ -125,12 +125,14 @@ impl Order {
             Order::StartRollout(order) =>
                 Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
                     .since_if(RELEASE_0_4, order.max_errors.is_some())
+                    .since_if(RELEASE_0_5, order.watch.is_some())
                     .implies(&["tenant.migrate"])
                     .since_if(RELEASE_0_5, order.accept_data_loss)
                     .detail(move || order.summary()),
             Order::ManageRollout(order) => {
                 let name = order.action.audit_name();
                 Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
+                    .since_if(RELEASE_0_5, !order.reason.is_empty())
                     .checked_as(name)
                     .since_if(RELEASE_0_5, order.accept_data_loss)
                     .implies_if(&["tenant.migrate"], order.action.migrates())
@@ -147,6 +149,7 @@ impl Order {
             Order::ExecRollout(order) =>
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
                     .since_if(RELEASE_0_4, order.start.max_errors.is_some())
+                    .since_if(RELEASE_0_5, order.start.watch.is_some())
                     .implies(&["tenant.migrate", "tenant.export"])
                     .since_if(RELEASE_0_5, order.start.accept_data_loss)
                     .detail(move || order.start.summary()),
@@ -214,7 +217,7 @@ pub(crate) fn apply(
         }
         Order::ManageRollout(order) => {
             let id = rollout::find(state, &order.rollout)?.id.clone();
-            let change = rollout::manage(state, at, actor, &id, order.action)?;
+            let change = rollout::manage(state, at, actor, &id, order.action, &order.reason)?;
             Ok((change, rollout_answer(state, id, order.accept_data_loss)))
         }
         Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),

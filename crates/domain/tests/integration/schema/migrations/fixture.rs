@@ -72,6 +72,7 @@ pub fn one_wave() -> Start {
         soak_ms: 0,
         locks: LockLimits::default(),
         max_errors: None,
+        watch: None,
     }
 }
 
@@ -81,7 +82,7 @@ pub fn start(world: &mut TestCluster, order: Start) -> Applied {
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action, accept_data_loss: false })))
+    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action, accept_data_loss: false, reason: String::new() })))
 }
 
 pub fn latest(world: &TestCluster) -> &Rollout {

@@ -3,7 +3,7 @@
 use reeve_domain::machine::operation::SchedulingOptions;
 use reeve_domain::schema::migration::migrate::{self, LockLimits, Repair};
 use reeve_domain::schema::migration::rollout::{
-    Action, Advance, Budget, Canary, Manage, Move, Start, WaveRule,
+    Action, Advance, Budget, Canary, Manage, Move, Start, Watch, WaveRule,
 };
 use reeve_domain::schema::migration::{Order, change_channel, drift};
 use reeve_domain::{Command, OperationId};
@@ -31,13 +31,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         operation: operation.clone(),
         channel: name("beta"),
     };
+    let busy = Start { watch: Some(Watch { ms: 30_000, busy: vec![tenant.clone()] }), ..one_wave() };
     let check = drift::Start { tenant: tenant.clone(), operation: operation.clone() };
     let start = Start { waves: vec![WaveRule::Percent(10), WaveRule::EachRegion], ..one_wave() };
     let manage = Manage {
         rollout: "ehr".into(),
         action: Action::Resume { skip_failed: true, max_failures: Some(Budget::Percent(2)) },
         accept_data_loss: false,
+        reason: String::new(),
     };
+    let pause = Manage { rollout: "ehr".into(), action: Action::Pause, reason: "slow queries".into(), accept_data_loss: false };
     let advance = Advance { rollout: start.id.clone(), next: Move::Migrate { tenant, operation } };
     let watching = Start { max_errors: Some(5), ..one_wave() };
     let next = Move::ErrorsChecked { wave: 1, problem: Some("new errors".to_owned()) };
@@ -50,8 +53,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Migration.StartDriftCheck", Order::StartDriftCheck(check)),
         ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
         ("Migration.ManageRollout", Order::ManageRollout(manage)),
+        ("Migration.ManageRollout.reason", Order::ManageRollout(pause)),
         ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
         ("Migration.StartRollout.max_errors", Order::StartRollout(Box::new(watching))),
+        ("Migration.StartRollout.watch", Order::StartRollout(Box::new(busy))),
         ("Migration.AdvanceRollout.errors", Order::AdvanceRollout(checked)),
         ("Migration.BuildTemplate", super::exec::build(&cluster(), 50, "1.0")),
         ("Migration.ExecRollout", Order::ExecRollout(Box::new(super::exec::order(1, "1.0")))),

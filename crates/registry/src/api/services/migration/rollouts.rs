@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, migration};
+use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::request::Key;
@@ -18,7 +19,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::manage_rollout_request::Action as WireAction;
 use tonic::Status;
 
-use super::consequences;
+use super::{consequences, watch};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -32,7 +33,7 @@ const SOAK_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 const WATCH_DEFAULT: Duration = Duration::from_secs(60);
 /// The longest soak time of such a rollout. The agents must keep the errors of this time, of the wave before it, and
 /// of an equally long time before the wave.
-const WATCH_MAX: Duration = Duration::from_secs(6 * 3_600);
+pub(super) const WATCH_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// The maximum length of a request's list of regions, and of its list of canary tenants.
 const NAMED_MAX: usize = 256;
 const TENANTS_SHOWN_MAX: usize = 200;
@@ -43,7 +44,11 @@ pub(super) async fn start(
     wire: v1::StartRolloutRequest,
 ) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
-    let order = Order::StartRollout(Box::new(parse_start(ctx, call, &wire).await?));
+    let order = parse_start(ctx, call, &wire).await?;
+    let Some(order) = watch::add(ctx, call, order, wire.soak.is_some()).await? else {
+        return Ok(None);
+    };
+    let order = Order::StartRollout(Box::new(order));
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
@@ -86,6 +91,7 @@ pub(super) async fn parse_start(
         max_failures: migration::budget_from_wire(&wire.max_failures)?.unwrap_or(Budget::Count(0)),
         soak_ms: soak.as_millis() as u64,
         max_errors: wire.max_errors,
+        watch: None,
         locks: migration::locks_from_wire(wire.locks)?,
         canary: canary(ctx, call, wire).await?,
     })
@@ -134,8 +140,9 @@ pub(super) async fn manage(
         WireAction::Abort => Action::Abort,
         WireAction::Rollback => Action::Rollback,
     };
-    let order =
-        Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action, accept_data_loss: false });
+    let keeps_reason = action == Action::Pause && ctx.state().cluster.version >= RELEASE_0_5;
+    let reason = if keeps_reason { call.reason.clone() } else { String::new() };
+    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action, reason, accept_data_loss: false });
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
@@ -247,12 +254,6 @@ async fn detailed(
             schema::migration::plan::plan(state, found, &liveness, controllers::now(state))
     {
         shown.detail = reason.to_string();
-    }
-    // The stored reason for a pause names a tenant by its id. Show the slug instead.
-    if found.status == rollout::Status::Halted && found.max_errors.is_some() {
-        for watched in found.watched_before_wave(state) {
-            shown.detail = shown.detail.replace(watched.tenant.id.as_str(), watched.tenant.slug.as_str());
-        }
     }
     let running = found.tenants(state).filter(|(.., stage)| *stage == Stage::Running);
     let running = running.map(|(tenant, ..)| running_tenant(state, &liveness, tenant));

@@ -5,7 +5,7 @@
 //!                           └─► when the worker is free: remove orphans ─► repair ─► probe a few ─► scan, report
 //! ```
 //! Removals, repairs and probes may have to wait for a running step, a lock or the registry. They run in a separate
-//! task, so they never delay a scan.
+//! task, so they never delay a scan. That task also closes open partitions in the databases that were scanned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_database::Error;
+use reeve_database::schema::privileges::partitions;
 use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::isolation::foreign;
+use sqlx::Connection;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
@@ -35,6 +37,8 @@ const AFTER_REPAIR: Duration = Duration::from_millis(100);
 /// The timeout for repairing one tenant. A repair may have to wait, for example while a step holds the tenant's lock.
 /// A repair that times out is retried in a later round.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for closing one tenant's partitions, of which there may be thousands.
+const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between a promotion and the first scan. It gives the registry time to resend the steps that the promotion
 /// interrupted, so that the scan does not report their half-done work.
@@ -106,6 +110,7 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
         hosting: executor.hosting.clone(),
         schedule: tokio::sync::Mutex::default(),
         probed: Mutex::default(),
+        visited: Mutex::default(),
     });
     let worker = Arc::new(tokio::sync::Mutex::new(RepairWorker {
         scanner: scanner.clone(),
@@ -138,6 +143,8 @@ struct Scanner {
     hosting: Hosting,
     schedule: tokio::sync::Mutex<IsolationSchedule>,
     probed: Mutex<ProbeResults>,
+    /// The tenants whose databases were checked since the worker last looked for open partitions.
+    visited: Mutex<BTreeSet<TenantId>>,
 }
 
 impl Scanner {
@@ -160,6 +167,7 @@ impl Scanner {
         let (leaks, verdicts) = self.probed.lock().take(&round.scope.half_done);
         round.found.extend(leaks);
         round.scope.probed.extend(verdicts);
+        self.visited.lock().extend(round.scope.inside.iter().cloned());
         let found = round.found.clone();
         self.checker.report(round);
         found
@@ -192,6 +200,34 @@ impl RepairWorker {
             // Scan again, to report the result at once. The next round retries any repair that failed.
             tokio::time::sleep(AFTER_REPAIR).await;
             self.scanner.check().await;
+        }
+        self.close_partitions().await;
+    }
+
+    /// Closes the partitions that neither a migration nor the event trigger has closed: in a tenant from an earlier
+    /// release, or on a server that allows no event triggers.
+    async fn close_partitions(&self) {
+        let server = self.executor.hosting.server();
+        let visited = std::mem::take(&mut *self.scanner.visited.lock());
+        for tenant in visited {
+            if self.tenants.touched_since(Instant::now()).contains(&tenant) {
+                continue;
+            }
+            let database = server.database(&tenant);
+            let closing = async {
+                let mut session = server.control(&database).await?;
+                let is_exposed = partitions::need_protection(server, &mut session).await?;
+                let _ = session.close().await;
+                if is_exposed {
+                    self.executor.with_tenant_lock(&tenant, partitions::protect(server, &database)).await?;
+                    info!(%tenant, "closed the partitions of tables with restricted access");
+                }
+                Ok::<_, Error>(())
+            };
+            let closed = tokio::time::timeout(PARTITIONS_TIMEOUT, closing).await;
+            if let Err(error) = closed.unwrap_or_else(|_| Err(Error::retry("BUSY", "it took too long"))) {
+                warn!(%tenant, %error, "cannot check or close partitions; the agent keeps trying");
+            }
         }
     }
 

@@ -31,9 +31,10 @@ const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('{event_trigger}%s', evtname), evtowner, oid FROM pg_event_trigger
-        -- Skip Reeve's own triggers: for a move's freeze, for read-only logins, and for a freeze by release 0.2.
+        -- Skip Reeve's own triggers: for a move's freeze, read-only logins, partitions, and a freeze by release 0.2.
         WHERE evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.freeze_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.reader_refuse_ddl')
+            AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.partitions_close')
             AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
     UNION ALL SELECT format('foreign data wrapper %s', fdwname), fdwowner, oid FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname), srvowner, oid FROM pg_foreign_server

@@ -37,6 +37,7 @@ mod decoding;
 mod logins;
 mod migrations;
 mod move_source;
+mod partitions;
 mod provision;
 mod shared;
 mod write_blocks;

@@ -117,6 +117,9 @@ async fn load_into(
     )?;
     differences.append(about_indexes);
     find_versions(context, &mut session, &mut loaded).await?;
+    if privileges::partitions::need_protection(context.hosting.server(), &mut session).await? {
+        privileges::partitions::protect(context.hosting.server(), side.name()).await?;
+    }
     let _ = session.close().await;
     side.drop_login().await?;
     let compared =

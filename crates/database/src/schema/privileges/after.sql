@@ -39,14 +39,6 @@ BEGIN
             AND (c.relnamespace = '_reeve'::regnamespace OR c.oid = ANY ($history))
             AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT'))
         UNION ALL
-        -- The application must not use a partition to bypass the privileges or the policies of the partitioned table.
-        SELECT format('REVOKE %s ON %s FROM %I', p, inhrelid::regclass, app)
-        FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS p
-        WHERE is_automatic AND c.relowner = current_user::regrole AND c.relkind IN ('r', 'p')
-            AND has_table_privilege(app, c.oid, p) AND (NOT has_table_privilege(app, pg_partition_root(c.oid), p)
-                OR (state -> 'roles' = 'true' OR state ->> 'grants' = 'automatic') AND NOT c.relrowsecurity
-                    AND (SELECT relrowsecurity FROM pg_class WHERE oid = pg_partition_root(c.oid)))
-        UNION ALL
         -- In an adopted database, PUBLIC may call new functions. A read-only login must not call one that can write as
         -- the owner, so the application and the old logins take PUBLIC's place.
         SELECT format('GRANT EXECUTE ON ROUTINE %1$s TO %2$I, %3$I; REVOKE EXECUTE ON ROUTINE %1$s FROM PUBLIC',

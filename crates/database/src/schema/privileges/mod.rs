@@ -6,6 +6,7 @@
 //! The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is included in every
 //! backup.
 
+pub mod partitions;
 pub(crate) mod reader;
 
 use reeve_domain::TenantId;
@@ -33,7 +34,9 @@ const CURRENT: &str = include_str!("current.sql");
 /// An SQL expression for the privilege options that are in force in the database. Null if no options are stored yet.
 pub(crate) const STATE: &str =
     "substring(obj_description(to_regnamespace('_reeve'), 'pg_namespace') FROM '^[{].*')::jsonb";
-const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
+/// The settings for Reeve's own SQL in a session that may have the tenant's. Catalog queries finish faster than the JIT
+/// compiler loads.
+const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off";
 
 /// Selects the tables on which row-level security hides every row from the role `$1`, because no policy applies to
 /// that role. If `$2` is true, it selects only tables that have no policy at all.
@@ -106,7 +109,8 @@ pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Erro
 /// The SQL of [`grant`], to run in an open transaction.
 pub fn grant_statements(setup: &Setup) -> String {
     let (after, views) = (filled(AFTER, setup), with_this_tenant(MATERIALIZED_VIEWS));
-    let mut sql = format!("{OWN_PATH}; {after}; {views}; {}", reader::grant_statement());
+    let (partitions, reader) = (partitions::close_statement(), reader::grant_statement());
+    let mut sql = format!("{OWN_PATH}; {after}; {partitions}; {views}; {reader}");
     sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
     sql
 }

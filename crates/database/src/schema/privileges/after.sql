@@ -7,6 +7,7 @@ DECLARE
     is_automatic boolean := state ->> 'grants' <> 'stated';
     lacked text[] := ARRAY(SELECT jsonb_array_elements_text(state -> 'owner_lacks'));
     lacks text[] := ARRAY($owner_lacks);
+    had_policies jsonb;
     change text;
 BEGIN
     -- Files written for a single database role restrict the application by revoking from CURRENT_USER. Mirror such
@@ -20,7 +21,8 @@ BEGIN
                 -- The object was dropped or renamed.
             END;
         END LOOP;
-        EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', state || jsonb_build_object('owner_lacks', lacks));
+        state := state || jsonb_build_object('owner_lacks', lacks);
+        EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', state);
     END IF;
     IF is_automatic AND lacks <> '{}' THEN
         FOR change IN SELECT format('GRANT %s (%I) ON %s TO %I', a.privilege_type, attname, attrelid::regclass, app)
@@ -54,6 +56,16 @@ BEGIN
             AND pg_get_userbyid(a.grantee) IN (app, app || '_read')
     LOOP EXECUTE change; END LOOP;
 
+    -- Remember the tables that have had a policy, so that dropping the last one does not open the rows that it hid.
+    IF state -> 'all_rows' = 'true' THEN
+        SELECT coalesce(jsonb_agg(name ORDER BY name), '[]') INTO had_policies
+        FROM pg_class c, CAST(c.oid::regclass AS text) AS name
+        WHERE c.relrowsecurity AND (c.oid IN (SELECT polrelid FROM pg_policy WHERE polname <> 'reeve_all_rows')
+            OR name IN (SELECT jsonb_array_elements_text(state -> 'had_policies')));
+        IF had_policies IS DISTINCT FROM state -> 'had_policies' THEN
+            EXECUTE format('COMMENT ON SCHEMA _reeve IS %L', state || jsonb_build_object('had_policies', had_policies));
+        END IF;
+    END IF;
     IF state -> 'all_rows' = 'true' OR EXISTS (SELECT FROM pg_policy WHERE polname = 'reeve_all_rows') THEN
         FOR change IN
             WITH wanted AS (
@@ -61,6 +73,7 @@ BEGIN
                 WHERE state -> 'all_rows' = 'true' AND c.relrowsecurity AND NOT c.relforcerowsecurity
                     AND c.relowner = current_user::regrole AND NOT EXISTS (SELECT FROM pg_policy
                         WHERE polrelid IN (c.oid, pg_partition_root(c.oid)) AND polname <> 'reeve_all_rows')
+                    AND c.oid::regclass::text NOT IN (SELECT jsonb_array_elements_text(had_policies))
             ), present AS (SELECT polrelid AS oid FROM pg_policy WHERE polname = 'reeve_all_rows')
             SELECT format('DROP POLICY reeve_all_rows ON %s', oid::regclass) FROM (TABLE present EXCEPT TABLE wanted) AS gone
             UNION ALL

@@ -11,6 +11,9 @@ BEGIN
     -- does.
     IF state -> 'reader' = 'true' THEN wanted := wanted || '{"reader": true}'; END IF;
     IF state @> wanted THEN RETURN; END IF;
+    IF wanted ? 'had_policies' AND state ? 'had_policies' THEN
+        wanted := wanted || jsonb_build_object('had_policies', state -> 'had_policies');
+    END IF;
     IF state IS NULL THEN
         -- No options are recorded: the database is new, imported, or from a release that granted everything after each
         -- file.

@@ -58,13 +58,18 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     audited_tables::prepare(server, setup).await?;
     let names_reader = !setup.roles.names_of(Role::Reader).is_empty();
-    let wanted = serde_json::json!({
+    let all_rows = setup.without_policies == Some(WithoutPolicies::Allow);
+    let mut wanted = serde_json::json!({
         "version": 1,
         "grants": grants_name(setup.grants),
         "roles": !setup.roles.is_empty(),
         "reader": names_reader,
-        "all_rows": setup.without_policies == Some(WithoutPolicies::Allow),
+        "all_rows": all_rows,
     });
+    if all_rows {
+        // `after.sql` fills this list. A database that lacks it must get it before a file can drop a policy.
+        wanted["had_policies"] = serde_json::json!([]);
+    }
     let wanted = literal(&wanted.to_string());
     let is_in_force = sqlx::raw_sql(tenants_own(format!("SELECT coalesce({STATE} @> {wanted}, false)")));
     if is_in_force.fetch_one(&mut *session).await?.try_get(0)? {
@@ -213,10 +218,19 @@ pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setu
     let rows = rows.fetch_all(session).await?;
     let hidden = rows.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     if let Some(first) = hidden.first() {
+        let remedy = match setup.without_policies {
+            Some(_) => {
+                "--tables-without-policies allow does not open a table that has lost its last policy, or that forces \
+                 row security. Add a policy, or disable row security"
+            }
+            None => {
+                "Add a policy, or push with --tables-without-policies allow (all rows, unless row security is forced) \
+                 or deny (none)"
+            }
+        };
         return Err(unusable(format!(
             "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \
-             own the table, so it would see no rows. Add a policy, or push with --tables-without-policies allow (all \
-             rows, unless row security is forced) or deny (none)",
+             own the table, so it would see no rows. {remedy}",
             and_more(&hidden)
         )));
     }

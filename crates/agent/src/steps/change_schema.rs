@@ -327,7 +327,7 @@ impl Migrator<'_> {
             migration.down(self.channel.layout).map_err(|error| Error::permanent("SCHEMA_FOLDER", error))?;
         let missing = || Error::permanent("SCHEMA_FOLDER", format!("{} has no down script", migration.name));
         let mut script = script.ok_or_else(missing)?;
-        self.channel.setup.enter_history(migration.history.as_ref(), &mut script);
+        self.channel.prepare_down(migration, &mut script);
         Ok(Some(script))
     }
 

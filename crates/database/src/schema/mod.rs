@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use reeve_schema::squash::Baseline;
-use reeve_schema::{Layout, Migration, Setup, callbacks};
+use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks};
 
 /// The parsed files of a channel. Version N is `versions[N - 1]`.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Channel {
         let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
         let files = self.versions.iter().chain(&self.repeatables).chain(&self.bootstrap).chain(dumps);
         let mut statements = files.flat_map(|file| &file.up.statements);
-        self.setup.grants == Some(reeve_schema::Grants::Stated)
+        self.setup.grants == Some(Grants::Stated)
             || !self.setup.roles.is_empty()
             || statements.any(|one| {
                 one.sql
@@ -80,7 +80,8 @@ impl Channel {
     }
 
     /// Prepares the files to run. Inserts Flyway's callbacks at the points where they must run. Also marks a file's
-    /// `CREATE SCHEMA` as optional if the agent creates that schema in advance.
+    /// `CREATE SCHEMA` as optional if the agent creates that schema in advance, and makes a revocation of routines from
+    /// `PUBLIC` apply to the automatic grants.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // Prepare the baseline like any other version.
@@ -100,10 +101,40 @@ impl Channel {
             self.setup.enter_history(file.history.as_ref(), &mut file.up);
             self.setup.allow_existing_schemas(file);
         }
+        self.extend_revocations();
         self.baseline = squashed.and_then(|versions| {
             let migration = self.versions.pop()?;
             Some(Baseline { migration, versions })
         });
         self
+    }
+
+    /// Does for a version's down script what [`Channel::prepared`] does for the other scripts.
+    pub fn prepare_down(&self, version: &Migration, script: &mut Script) {
+        self.setup.enter_history(version.history.as_ref(), script);
+        if self.setup.grants == Some(Grants::Stated) {
+            return;
+        }
+        let mut grants = RoutineGrants::default();
+        for file in self.bootstrap.iter().chain(&self.versions).chain(&self.repeatables) {
+            grants.read(&file.up);
+        }
+        grants.extend_revocations(script);
+    }
+
+    fn extend_revocations(&mut self) {
+        if self.setup.grants == Some(Grants::Stated) {
+            return;
+        }
+        let mut grants = RoutineGrants::default();
+        // An existing tenant has run the repeatable files before it gets a new version.
+        for file in &self.repeatables {
+            grants.read(&file.up);
+        }
+        let versions = self.bootstrap.iter_mut().chain(&mut self.start_callbacks).chain(&mut self.versions);
+        let earlier = self.earlier.values_mut().flatten().flatten();
+        for file in versions.chain(&mut self.repeatables).chain(earlier).chain(&mut self.seeds) {
+            grants.extend_revocations(&mut file.up);
+        }
     }
 }

@@ -10,6 +10,7 @@ mod redact;
 mod refusals;
 mod role_names;
 mod role_text;
+mod routine_grants;
 mod split;
 mod squawk;
 mod transactions;
@@ -19,6 +20,7 @@ pub use self::column_options::without_internal_options;
 pub use self::lint::{Harm, Warning, lint};
 pub use self::redact::redact;
 pub use self::role_names::{Mapped, RoleNote, map_roles};
+pub use self::routine_grants::RoutineGrants;
 pub use self::squawk::syntax_errors;
 pub use self::units::{Interruption, Unit};
 

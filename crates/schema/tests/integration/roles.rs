@@ -1,7 +1,7 @@
 //! Tests the role map, which replaces the role names in a migration with the names of the tenant's roles.
 
 use reeve_schema::roles::{Role, RoleMap, TENANT};
-use reeve_schema::{RoleNote, map_roles};
+use reeve_schema::{Kind, Layout, Migration, RoleNote, RoutineGrants, map_roles};
 
 fn roles() -> RoleMap {
     let mut roles = RoleMap::default();
@@ -91,5 +91,39 @@ fn every_mapped_name_in_stored_text_gets_a_note() {
         let expected: Vec<RoleNote> =
             names.iter().map(|name| RoleNote::NameInText((*name).to_owned())).collect();
         assert_eq!(map_roles(sql, &roles()).notes, expected, "{sql}");
+    }
+}
+
+#[test]
+fn revoking_a_routine_from_public_revokes_the_automatic_grant_but_no_stated_one() {
+    const REVOKE: &str = "REVOKE ALL ON FUNCTION s.f(int, text), g FROM PUBLIC";
+    const ONLY_G: &str = "REVOKE EXECUTE ON FUNCTION g FROM T";
+    let create = "CREATE OR REPLACE FUNCTION s.f(a int, b text) RETURNS int RETURN 1;";
+    let by_default = "ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO app;";
+    let all = "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA s TO app;";
+    let default = "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC";
+    let both = "REVOKE EXECUTE ON FUNCTION s.f(int, text), g FROM T";
+    for (before, revoke, added) in [
+        ("", REVOKE, both),
+        ("GRANT EXECUTE ON FUNCTION s.f TO \"Ro\";", REVOKE, both),
+        (&*format!("{all} {create}"), REVOKE, both),
+        ("GRANT EXECUTE ON FUNCTION s.F TO app;", REVOKE, ONLY_G),
+        ("DO $$ BEGIN GRANT EXECUTE ON FUNCTION s.f TO app; END $$;", REVOKE, ONLY_G),
+        ("ALTER FUNCTION s.f(int, text) OWNER TO app;", REVOKE, ONLY_G),
+        (&*format!("{create} {all}"), REVOKE, ONLY_G),
+        (&*format!("{by_default} {create}"), REVOKE, ONLY_G),
+        ("", default, "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM T"),
+        (by_default, default, ""),
+        ("", "ALTER DEFAULT PRIVILEGES IN SCHEMA s REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC", ""),
+        ("", "REVOKE ALL ON FUNCTION public.g FROM anon", ""),
+        ("", "REVOKE ALL ON ALL TABLES IN SCHEMA s FROM PUBLIC", ""),
+    ] {
+        let file = crate::file("a.sql", format!("{before} {revoke};"));
+        let parsed =
+            Migration::parse_with(&roles(), Layout::Numbered, Kind::Version, "1_a".into(), file, None);
+        let mut script = parsed.expect("a valid file").up;
+        RoutineGrants::default().extend_revocations(&mut script);
+        let last = script.statements.last().expect("a statement").sql.replace(TENANT, "T");
+        assert_eq!(last.split_once("\n; ").map_or("", |(_, rest)| rest), added, "{before} {revoke}");
     }
 }

@@ -87,7 +87,7 @@ pub const VERBS: &[Verb] = &[
     verb("tenant copies", Reads, NAMED_LIST),
     verb("tenant expire", Destroys, ITEM).reason(),
     verb("tenant go-live", Destroys, ITEM).reason(),
-    verb("schema push", Changes, ITEM).reason(),
+    verb("schema push", Changes, ITEM).reason().accepts(&[Kind::CurrentUser]),
     verb("schema ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("schema show", Reads, LIST).aliases(&["get"]),
     verb("schema status", Reads, ITEM),

@@ -40,6 +40,7 @@ kinds! {
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
+    CurrentUser: "current_user", "allow-current-user", "A policy, function or view decides by the login's generated name";
 }
 
 impl Kind {

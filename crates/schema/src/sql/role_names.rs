@@ -62,8 +62,8 @@ pub enum RoleNote {
     RevokesColumn,
     /// The statement mentions this mapped role name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// A policy uses the name of the session's role. A tenant's logins have names of their own, which alternate when
-    /// the password is rotated.
+    /// A policy uses the name of the session's role, or a routine or view compares it. A tenant's logins have names of
+    /// their own, which alternate when the password is rotated.
     UsesLoginName,
     /// A dump's `CREATE DATABASE` is skipped, together with the locale that it states.
     CreatesDatabase,
@@ -318,6 +318,6 @@ fn outside_parentheses<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
     tokens.iter().filter(is_outside).copied().collect()
 }
 
-fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
+pub(super) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
     words.iter().any(|word| token.is(word))
 }

@@ -57,7 +57,7 @@ fn only_the_names_of_roles_are_replaced() {
 fn a_statement_gets_a_note_if_it_will_not_work_as_written() {
     for (sql, note) in [
         ("REVOKE SELECT (ssn) ON patient FROM app", RoleNote::RevokesColumn),
-        ("CREATE POLICY p ON t USING (current_user <> 'app')", RoleNote::NameInText("app".into())),
+        ("CREATE POLICY p ON t USING (me() <> 'app')", RoleNote::NameInText("app".into())),
         ("CREATE POLICY p ON t USING (login = current_user)", RoleNote::UsesLoginName),
         ("ALTER ROLE app BYPASSRLS", RoleNote::Skipped),
         ("GRANT ALL ON SCHEMA public TO app", RoleNote::GrantsCreate),
@@ -75,7 +75,7 @@ fn a_statement_gets_a_note_if_it_will_not_work_as_written() {
 #[test]
 fn every_mapped_name_in_stored_text_gets_a_note() {
     let cases: [(&str, &[&str]); 8] = [
-        ("CREATE POLICY p ON t USING (current_user IN ('boss', 'anon'))", &["anon", "boss"]),
+        ("CREATE POLICY p ON t USING (me() IN ('boss', 'anon'))", &["anon", "boss"]),
         ("CREATE POLICY p ON t USING (me() = ANY ('{a,app,b}'))", &["app"]),
         ("CREATE OR REPLACE VIEW v AS SELECT me() = 'Ro'", &["Ro"]),
         ("CREATE FUNCTION f() RETURNS void AS 'SET ROLE boss; GRANT ALL ON t TO \"Ro\"'", &["Ro", "boss"]),
@@ -91,6 +91,32 @@ fn every_mapped_name_in_stored_text_gets_a_note() {
         let expected: Vec<RoleNote> =
             names.iter().map(|name| RoleNote::NameInText((*name).to_owned())).collect();
         assert_eq!(map_roles(sql, &roles()).notes, expected, "{sql}");
+    }
+}
+
+#[test]
+fn a_decision_by_the_logins_name_gets_a_note_and_other_uses_do_not() {
+    let function = |body: &str| format!("CREATE FUNCTION f() RETURNS bool LANGUAGE plpgsql AS $$ {body} $$");
+    for (sql, is_noted) in [
+        ("CREATE POLICY p ON t USING (current_user <> 'app')".to_owned(), true),
+        ("CREATE POLICY p ON t USING (is_member(session_user) OR pg_has_role(a, 'USAGE'))".to_owned(), true),
+        ("CREATE POLICY p ON t USING (pg_has_role(current_user, a, 'USAGE'))".to_owned(), false),
+        ("CREATE POLICY p ON t USING (has_table_privilege(current_user, 't', 'UPDATE'))".to_owned(), false),
+        ("DO $$ BEGIN CREATE POLICY p ON t USING (owner = current_user); END $$".to_owned(), true),
+        ("CREATE VIEW v AS SELECT * FROM t WHERE ((owner)::text = (CURRENT_USER)::text)".to_owned(), true),
+        ("CREATE TABLE t (author text DEFAULT current_user NOT NULL)".to_owned(), false),
+        (function("BEGIN RETURN current_user::text NOT IN ('clerk'); END"), true),
+        (function("BEGIN IF t.owner <> session_user THEN RETURN false; END IF; END"), true),
+        (function("BEGIN DELETE FROM t WHERE t.owner = current_user; END"), true),
+        (function("BEGIN NEW.a = current_user; NEW.b := current_user; END"), false),
+        (function("BEGIN UPDATE t SET a = current_user, b = session_user WHERE id = 1; END"), false),
+        (
+            function("BEGIN RETURN (SELECT rolsuper FROM pg_roles r WHERE r.rolname = current_user); END"),
+            false,
+        ),
+        (function("BEGIN RETURN current_user = session_user; END"), false),
+    ] {
+        assert_eq!(map_roles(&sql, &roles()).notes.contains(&RoleNote::UsesLoginName), is_noted, "{sql}");
     }
 }
 

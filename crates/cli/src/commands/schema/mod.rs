@@ -1,5 +1,6 @@
 //! `reeve schema`: pushes migration folders to the registry, and shows the stored migrations.
 
+mod current_user;
 mod drift;
 mod history;
 mod option_args;

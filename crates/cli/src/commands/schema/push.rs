@@ -139,6 +139,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         let is_remapped = before.options.as_ref().is_none_or(|options| options.roles != merged.roles);
         super::warnings::about_roles(session, &folder, added, &merged, is_remapped).map_err(not_pushed)?;
         super::warnings::about_statistics(session, &folder, added);
+        let found = super::current_user::consequence(&folder, &before);
+        session.check_consequences(found.as_slice(), args.trial.dry_run).map_err(not_pushed)?;
     }
     let check = check(&args, session, &folder, &mut planned).await;
     let check = check.map_err(|failure| {

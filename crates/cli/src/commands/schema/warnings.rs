@@ -12,10 +12,6 @@ use crate::session::Session;
 
 /// At most this many warnings are printed as text. The JSON output has all of them.
 const SHOWN_MAX: usize = 30;
-/// What to write in place of a policy that compares the name of the session's role.
-const INSTEAD: &str = "Write CREATE POLICY ... TO a name that --role maps to application, or compare a value that the \
-    application sets, with current_setting('app.user_id'). If the policies only separate customers, add a migration \
-    with ALTER TABLE ... DISABLE ROW LEVEL SECURITY, because each tenant has its own database";
 
 /// A migration statement that could harm a database that is in use.
 #[derive(Debug, Serialize)]
@@ -140,8 +136,8 @@ pub(super) fn about_roles(
                     that privilege on the whole table; \
                     revoke it on the table, and grant it on the other columns".to_owned(),
                 RoleNote::NameInText(role) => name_in_text(role, &roles),
-                RoleNote::UsesLoginName => format!("this policy uses the name of the session's role, but a tenant's login has a generated name, \
-                    which changes with each rotation, so the application may see no rows. {INSTEAD}"),
+                // The module `current_user` refuses these.
+                RoleNote::UsesLoginName => continue,
                 RoleNote::CreatesDatabase => "skipped: Reeve creates each tenant's database; choose its locale with `reeve tenant create --locale`".to_owned(),
                 RoleNote::SetsDatabase => "skipped: give a setting of the database with --database-setting NAME=VALUE, or with --search-path".to_owned(),
                 RoleNote::Skipped => "skipped: Reeve sets the attributes, settings and members of a tenant's roles, and their privileges on the database".to_owned(),

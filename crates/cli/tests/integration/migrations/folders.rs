@@ -41,10 +41,15 @@ async fn messages_name_the_remedy(fleet: &Fleet) -> Result<()> {
     let first = "CREATE TABLE ward (id uuid DEFAULT uuid_generate_v4());
         CREATE POLICY staff ON ward USING (current_user IN ('clinic'));
         SELECT count(*) FROM pg_roles WHERE pg_has_role('clinic', oid, 'member');";
-    app.push_with(&[("1_a.sql", first)], "", 8, &["--bootstrap FILE"])?;
+    app.push_with(&[("1_a.sql", first)], "", 4, &["1_a.sql:2", "--allow-current-user"])?;
+    app.push_with(&[], "--allow-current-user", 8, &["--bootstrap FILE"])?;
     let first = format!("CREATE EXTENSION \"uuid-ossp\"; {first}");
-    app.push_with(&[("1_a.sql", &first)], "", 8, &["--role NAME=ROLE"])?;
-    app.push_with(&[], "--role clinic=owner", 0, &["'clinic' appears here", "write TO clinic"]).map(drop)
+    app.push_with(&[("1_a.sql", &first)], "--allow-current-user", 8, &["--role NAME=ROLE"])?;
+    let flags = "--role clinic=owner --allow-current-user";
+    app.push_with(&[], flags, 0, &["'clinic' appears here", "write TO clinic"])?;
+    // Neither the file that is already pushed, nor a statement with the comment, needs the flag.
+    let second = "-- reeve:allow-current-user\nCREATE POLICY own ON ward USING (id::text = current_user);";
+    app.push_with(&[("2_b.sql", second)], "--no-trial", 0, &[]).map(drop)
 }
 
 async fn the_application_creates_partitions(fleet: &Fleet) -> Result<()> {

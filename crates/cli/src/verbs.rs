@@ -94,7 +94,7 @@ pub const VERBS: &[Verb] = &[
     verb("schema drift", Reads, ITEM),
     verb("schema delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason(),
     verb("rollout start", Changes, ITEM).reason(),
-    verb("rollout exec", Changes, ITEM).reason(),
+    verb("rollout exec", Changes, ITEM).reason().accepts(&[Kind::SharedValues]),
     verb("rollout ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("rollout status", Reads, ITEM).aliases(&["show", "get"]),
     verb("rollout pause", Changes, ITEM),

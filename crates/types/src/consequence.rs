@@ -41,6 +41,7 @@ kinds! {
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     CurrentUser: "current_user", "allow-current-user", "A policy, function or view decides by the login's generated name";
+    SharedValues: "shared_values", "allow-shared-values", "All new tenants get the same values that a migration has generated at random";
 }
 
 impl Kind {

@@ -50,8 +50,8 @@ test("a script under `reeve rollout exec` runs as the tenant whose database it c
       );
     });
   }
-  // The script added one job to each queue as each tenant and template, and took none.
-  const owners = [undefined, "t_000000000000", "t_000000000000"];
+  // The script added one job to each queue as each tenant and in both builds of each template, and took none.
+  const owners = [undefined, ...Array<string>(4).fill("t_000000000000")];
   for (const slug of slugs) owners.push((await reeve.resolve(slug)).id);
   for (const jobs of [await letters.getWaiting(), await scans.getWaiting()]) {
     assert.deepEqual(jobs.map(jobTenant).toSorted(), owners.toSorted());

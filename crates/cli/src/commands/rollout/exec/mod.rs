@@ -2,6 +2,7 @@
 //! each tenant as the rollout reaches it.
 
 mod command;
+mod generated;
 mod runner;
 
 use std::ffi::OsString;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use reeve_client::v1;
 use reeve_convert::time;
+use reeve_domain::consequence;
 use reeve_schema::{File, Kind, Layout, Migration};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -26,7 +28,7 @@ const NOT_STARTED: &str = "no rollout was started";
 /// Migrate a channel's tenants with your own tool, such as Django or TypeORM
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve rollout exec shop --name 1.4.0 -- python manage.py migrate\n  reeve rollout exec shop --name 1.5.0 --canary staging --max-failures 2% -- npx typeorm migration:run -d dist/db.js\n\nYour command runs on this machine, first for the channel's template and then once per tenant. New tenants are created as copies of the template. Your command gets a login in DATABASE_URL, and also in PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE. The login lasts until your command exits.\nTo resume after a failure or an interruption, run `reeve rollout exec` again with the same arguments."
+    after_help = "Examples:\n  reeve rollout exec shop --name 1.4.0 -- python manage.py migrate\n  reeve rollout exec shop --name 1.5.0 --canary staging --max-failures 2% -- npx typeorm migration:run -d dist/db.js\n\nYour command runs on this machine, twice for the channel's template and then once per tenant. New tenants are created as copies of the template. Your command gets a login in DATABASE_URL, and also in PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE. The login lasts until your command exits.\nTo resume after a failure or an interruption, run `reeve rollout exec` again with the same arguments."
 )]
 pub struct Exec {
     /// The channel's name; the channel is created with its first version
@@ -95,7 +97,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
     let runner = Runner::new(session, args.command)?;
     let mut started = None;
     let work = async {
-        let template = build_template(session, &runner, &request, args.extensions).await?;
+        let template = add_template(session, &runner, &request, args.extensions).await?;
         let request = v1::ExecRolloutRequest { template, validate_only: false, ..request.clone() };
         let rollout = submit(session, request).await?;
         if rollout.state() == v1::rollout::State::Running {
@@ -128,9 +130,8 @@ async fn submit(session: &Session, request: v1::ExecRolloutRequest) -> Result<v1
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
-/// Runs the user's command on the template database, and uploads a dump of that database. Does nothing if the channel
-/// already has the version.
-async fn build_template(
+/// Builds the version's template, checks it, and uploads its dump. Does nothing if the channel already has the version.
+async fn add_template(
     session: &Session,
     runner: &Runner<'_>,
     request: &v1::ExecRolloutRequest,
@@ -142,6 +143,27 @@ async fn build_template(
         Err(failure) if failure.reason != Some(v1::ErrorReason::SchemaNotFound) => return Err(failure),
         _ => {}
     }
+    let dump = build_template(session, runner, request, extensions.clone()).await?;
+    if !session.accepts(consequence::Kind::SharedValues) {
+        session.say("comparing with a second build, to find random values that new tenants would share");
+        let again = build_template(session, runner, request, extensions).await?;
+        let checked =
+            session.check_consequences(generated::consequence(&dump.up, &again.up).as_slice(), false);
+        checked.map_err(|failure| {
+            failure.doing(format!("{version} was not added, and no tenant was changed"))
+        })?;
+    }
+    schema::upload_file(session.api()?, &dump.file).await.map(Some)
+}
+
+/// Runs the user's command on a new template database, and returns the dump of that database.
+async fn build_template(
+    session: &Session,
+    runner: &Runner<'_>,
+    request: &v1::ExecRolloutRequest,
+    extensions: Vec<String>,
+) -> Result<Migration, Failure> {
+    let (channel, version) = (&request.channel, &request.version);
     let build = v1::BuildTemplateRequest {
         request_id: reeve_client::request_id(),
         channel: channel.clone(),
@@ -164,8 +186,7 @@ async fn build_template(
     };
     let path = "template.sql".to_owned();
     let parsed = Migration::parse(Layout::Dump, Kind::Version, version.clone(), File { path, bytes }, None);
-    let parsed = parsed.map_err(|error| not_added(Exit::Error, error.to_string()))?;
-    schema::upload_file(session.api()?, &parsed.file).await.map(Some)
+    parsed.map_err(|error| not_added(Exit::Error, error.to_string()))
 }
 
 /// Waits for Ctrl-C, SIGTERM, or the end of `--timeout`.

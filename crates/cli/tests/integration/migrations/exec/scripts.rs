@@ -21,6 +21,7 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy").await?;
     failed_canary(&app).await?;
     interruption(&app).await?;
+    random_values(fleet).await?;
 
     app.onboard("eu", &["c-eu"]).await?;
     app.expect_versions("a-vn=3 b-eu=3 c-eu=3")?;
@@ -41,6 +42,16 @@ fn bad_first_versions(app: &Channel<'_>) -> Result<()> {
     let own_name = "psql -Xc 'CREATE TABLE setting AS SELECT current_user::text AS role'";
     app.exec_script("1.0", own_name, 8, &["one of its roles in setting"])?;
     app.expect("schema show code", 3, &[]).map(drop)
+}
+
+/// New tenants are loaded from one dump, so they share a generated value only if the operator accepts that.
+async fn random_values(fleet: &Fleet) -> Result<()> {
+    let app = Channel::unpushed(fleet, "keys").await?;
+    let script = "psql -Xqc 'CREATE TABLE site AS SELECT gen_random_uuid() AS api_key, now() AS made'";
+    let output = app.exec_script("1.0", script, 4, &["public.site.api_key", "--allow-shared-values"])?;
+    ensure!(!output.contains("site.made"), "{output}");
+    app.expect("schema show keys", 3, &[])?;
+    app.exec_script("1.0 --allow-shared-values", script, 0, &[]).map(drop)
 }
 
 /// Rolls out a script that fails half-way, and then reruns it. The script first creates a schema and a table, which
@@ -75,8 +86,8 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
 
     let passwords = fs::read_to_string(passwords)?;
     ensure!(
-        passwords.lines().count() == 4,
-        "expected one run for the template, two for b-eu and one for a-vn"
+        passwords.lines().count() == 5,
+        "expected two runs for the template, two for b-eu and one for a-vn"
     );
     let mut secrets = leak_scan::Secrets::default();
     for (index, password) in passwords.lines().enumerate() {

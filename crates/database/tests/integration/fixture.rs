@@ -32,8 +32,9 @@ use zeroize::Zeroizing;
 /// runs has the superuser `ctl_agent` instead.)
 pub const ADMIN: &str = "admin";
 pub const PROVIDER: &str = "provider";
-/// The allowed extensions. A migration can create the first, and only a superuser can create the second.
-pub const EXTENSIONS: [&str; 2] = ["citext", "pageinspect"];
+/// The allowed extensions. A migration can create the first, and only a superuser can create the second. Reeve refuses
+/// the third although it is listed.
+pub const EXTENSIONS: [&str; 3] = ["citext", "pageinspect", "dblink"];
 pub const CLUSTER: &str = "test";
 pub const GROUP: &str = "main";
 const HOST: &str = "127.0.0.1";

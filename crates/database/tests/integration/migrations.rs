@@ -28,6 +28,9 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
         assert!(error.is_permanent() && error.to_string().contains(refusal), "{error}");
     }
 
+    let listed = postgres.migrate(&tenant, "V004__link", "CREATE EXTENSION dblink;").await.unwrap_err();
+    assert!(listed.to_string().contains("dblink cannot be allowed"), "{listed}");
+
     let forced = "CREATE TABLE note (body text); INSERT INTO note VALUES ('old');
         ALTER TABLE note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         CREATE POLICY none ON note USING (false); UPDATE note SET body = body || ', plain';

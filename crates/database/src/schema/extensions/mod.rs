@@ -119,15 +119,7 @@ async fn check(
     if extension.name == "pg_cron" {
         return Err(refused(ABOUT_PG_CRON.to_owned()));
     }
-    // These extensions create a foreign data wrapper, which the isolation check reports even if they are allowed.
-    if (extension.name == "dblink" || extension.name.ends_with("_fdw")) && !allowed.contains(&extension.name)
-    {
-        return Err(refused(format!(
-            "extension {} cannot be allowed, because it reaches outside the tenant's database (isolation rule F13); \
-             remove it, and let the application read the outside data",
-            extension.name
-        )));
-    }
+    refuse_reaching_outside(&extension.name)?;
     let query = sqlx::query_as(AVAILABLE).bind(&extension.name).bind(extension.cascade);
     let needed: Vec<(String, bool, Option<String>)> = query.fetch_all(session).await?;
     let Some((_, _, fixed_schema)) = needed.first() else {
@@ -137,6 +129,7 @@ async fn check(
             extension.name
         )));
     };
+    needed.iter().try_for_each(|(name, ..)| refuse_reaching_outside(name))?;
     if let Some((name, ..)) = needed.iter().find(|(name, ..)| !allowed.contains(name)) {
         return Err(refused(format!(
             "extension {name} is not allowed; add it to isolation.extensions in the agent's configuration"
@@ -145,6 +138,17 @@ async fn check(
     let needs_superuser = needed.iter().any(|(_, needs_superuser, _)| *needs_superuser);
     let schema = fixed_schema.as_ref().or(extension.schema.as_ref());
     Ok(needs_superuser.then(|| schema.map_or(default_schema, String::as_str).to_owned()))
+}
+
+/// Refuses an extension that creates a foreign data wrapper, even if the agent's configuration lists it.
+fn refuse_reaching_outside(name: &str) -> Result<(), Error> {
+    if name != "dblink" && !name.ends_with("_fdw") {
+        return Ok(());
+    }
+    Err(refused(format!(
+        "extension {name} cannot be allowed, because it reaches outside the tenant's database (isolation rule F13); \
+         remove it, and let the application read the outside data"
+    )))
 }
 
 async fn create(

@@ -427,6 +427,30 @@ async fn a_scan_does_not_wait_for_a_running_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_loop_closes_partitions_that_an_earlier_release_left_open() {
+    let pair = TwoTenants::new().await;
+    let (folder, database) = (tempfile::tempdir().unwrap(), pair.a.tenant.id.as_str());
+    let tables = "SET ROLE {a}_ddl; CREATE TABLE public.memo (day int) PARTITION BY LIST (day); \
+        CREATE TABLE public.memo_1 PARTITION OF public.memo DEFAULT; GRANT SELECT ON public.memo_1 TO {a}; \
+        ALTER TABLE public.memo ENABLE ROW LEVEL SECURITY; RESET ROLE";
+    pair.run(database, &pair.named(tables)).await;
+    let plan = IsolationPlan { every: Duration::from_millis(100), probes: 0, ..plan() };
+    let tenants = Arc::new(IdleTenants(pair.known()));
+    let checker = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
+    let rounds = tokio::spawn(isolation_loop::run(checker, pair.executor(folder.path()), tenants));
+    let mut session = pair.host().server().control(database).await.unwrap();
+    let until = Instant::now() + Duration::from_secs(20);
+    let is_open = "SELECT has_table_privilege(current_database(), 'public.memo_1', 'SELECT')";
+    while sqlx::query_scalar::<_, bool>(is_open).fetch_one(&mut session).await.unwrap() {
+        assert!(Instant::now() < until, "the partition is still open");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    rounds.abort();
+    let left = pair.audit().await;
+    assert!(left.is_empty(), "{left:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
     let pair = TwoTenants::new().await;
     let tenant = &pair.a.tenant.id;

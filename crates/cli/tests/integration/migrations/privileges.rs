@@ -10,12 +10,27 @@ use super::fixture::{Channel, all_of};
 const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(string_agg(left(p, 1), '')) \
     FROM unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS p WHERE has_table_privilege(current_database(), c.oid, p)), ' ' ORDER BY relname) \
     FROM pg_class c WHERE relkind IN ('r', 'p') AND relnamespace = 'public'::regnamespace";
+/// A partitioned table with a hidden row, a function that adds a partition, and two functions that are revoked.
+const NOTE: &str = "CREATE SCHEMA care;
+    CREATE FUNCTION care.first() RETURNS int LANGUAGE sql AS 'SELECT 1';
+    REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA care FROM PUBLIC;
+    CREATE TABLE care.note (owner text, day int) PARTITION BY LIST (day);
+    CREATE TABLE care.note_0 PARTITION OF care.note FOR VALUES IN (0);
+    INSERT INTO care.note VALUES ('doctor', 0);
+    ALTER TABLE care.note ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY own ON care.note USING (owner = current_setting('app.user_id', true));
+    CREATE FUNCTION care.add_partition() RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN
+        EXECUTE format('CREATE TABLE care.note_%1$s PARTITION OF care.note FOR VALUES IN (%1$s)', (SELECT count(*) FROM pg_inherits));
+    END $$;
+    CREATE FUNCTION care.all_notes() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM care.note';
+    REVOKE ALL ON FUNCTION care.all_notes() FROM PUBLIC;";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_rules_in_migration_files_take_effect() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     all_of([
         revoked_stays_revoked(&fleet).await.context("revoked"),
+        default_grants_open_nothing_that_is_closed(&fleet).await.context("default grants"),
         revoked_in_an_import(&fleet).await.context("an import"),
         only_stated_grants(&fleet).await.context("stated grants"),
         older_tenants_wait_for_an_operator(&fleet).await.context("an older tenant"),
@@ -33,7 +48,8 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
         CREATE TABLE c AS SELECT generate_series(1, 3) AS id; ALTER TABLE c ENABLE ROW LEVEL SECURITY;
         CREATE POLICY own ON c TO app USING (id = 1); CREATE POLICY all_rows ON c TO readonly, anon USING (true);
         GRANT SELECT ON c TO readonly; CREATE VIEW v AS TABLE c; ALTER VIEW v OWNER TO app;
-        CREATE TABLE d AS SELECT 1 AS id; ALTER TABLE d ENABLE ROW LEVEL SECURITY;")];
+        CREATE TABLE d AS SELECT 1 AS id; ALTER TABLE d ENABLE ROW LEVEL SECURITY;"),
+        ("2_note.sql", NOTE)];
     let roles = "--role app=application,readonly=reader,anon=none";
     app.push_with(&first, "", 2, &["--role"])?;
     app.push_with(&[], roles, 8, &["--tables-without-policies"])?;
@@ -44,7 +60,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
         &["skipped", "CREATE on a schema"],
     )?;
     app.create("log")?;
-    app.roll_out(&[("2_b.sql", "CREATE TABLE e (id int);")], "", 0, &[])?;
+    app.roll_out(&[("3_b.sql", "CREATE TABLE e (id int);")], "", 0, &[])?;
     let check = async |slug: &str| {
         app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIU c=SIUD d=SIUD e=SIUD").await?;
         let seen = app
@@ -54,17 +70,40 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
             )
             .await?;
         ensure!(seen == "111", "{seen}");
+        expect_closed_notes(&app, slug).await?;
         let reader = "SELECT string_agg(t, '') FROM unnest('{b,c}'::text[]) AS t WHERE has_table_privilege(current_database() || '_read', t, 'SELECT')";
         app.expect_sql(slug, reader, "c").await
     };
     check("log").await?;
     app.through_copies("log", check).await?;
-    app.roll_out(&[("3_c.sql", "CREATE TABLE f (id int); GRANT DELETE ON b TO CURRENT_USER; CREATE POLICY none ON d USING (false);")], "", 0, &[])?;
+    app.roll_out(&[("4_c.sql", "CREATE TABLE f (id int); GRANT DELETE ON b TO CURRENT_USER; CREATE POLICY none ON d USING (false);")], "", 0, &[])?;
     for slug in ["log", "log-copy"] {
         app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIUD c=SIUD d=SIUD e=SIUD f=SIUD").await?;
         ensure!(app.as_application(slug, "SELECT count(*) FROM d").await? == "0");
     }
+    app.push(&[("5_d.sql", "DROP POLICY none ON d;")])?;
+    app.expect("tenant migrate log", 8, &["without a policy"])?;
+    ensure!(app.as_application("log", "SELECT count(*) FROM d").await? == "0");
     Ok(())
+}
+
+async fn default_grants_open_nothing_that_is_closed(fleet: &Fleet) -> Result<()> {
+    let app = Channel::new(fleet, "notes", &[("1_note.sql", NOTE)]).await?;
+    app.create("notes")?;
+    expect_closed_notes(&app, "notes").await
+}
+
+/// Adds a partition as the application. Checks that no partition is open, and which functions the application can call.
+async fn expect_closed_notes(app: &Channel<'_>, slug: &str) -> Result<()> {
+    ensure!(
+        app.as_application(slug, "SELECT care.add_partition(); SELECT count(*) FROM care.note").await? == "0"
+    );
+    let open = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'care.note'::regclass \
+        AND has_table_privilege(current_database(), inhrelid, 'SELECT, INSERT, UPDATE, DELETE')";
+    app.expect_sql(slug, open, "0").await?;
+    let callable = "SELECT string_agg(proname, ' ') FROM pg_proc WHERE pronamespace = 'care'::regnamespace \
+        AND has_function_privilege(current_database(), oid, 'EXECUTE')";
+    app.expect_sql(slug, callable, "add_partition").await
 }
 
 /// A migration revokes privileges on a table that it names without a schema. An imported tenant must lack those

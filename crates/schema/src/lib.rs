@@ -35,7 +35,7 @@ pub use layout::Layout;
 pub use migration::{Kind, Migration};
 pub use setup::{Grants, Setup, WithoutPolicies};
 pub use sql::{
-    Action, Container, Extension, Harm, Interruption, Mapped, Removal, RoleNote, STATISTICS, Script,
+    Action, Container, Extension, Harm, Interruption, Mapped, Removal, RoleNote, RoutineGrants, STATISTICS, Script,
     Statement, Unit, Warning, lexer, lint, map_roles, redact, split, syntax_errors, without_internal_options,
 };
 

@@ -38,6 +38,7 @@ mod decoding;
 mod logins;
 mod migrations;
 mod move_source;
+mod partitions;
 mod provision;
 mod sequences;
 mod shared;

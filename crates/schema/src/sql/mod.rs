@@ -11,6 +11,7 @@ mod refusals;
 mod removals;
 mod role_names;
 mod role_text;
+mod routine_grants;
 mod split;
 mod squawk;
 mod transactions;
@@ -21,6 +22,7 @@ pub use self::lint::{Harm, Warning, lint};
 pub use self::redact::redact;
 pub use self::removals::{Container, Removal};
 pub use self::role_names::{Mapped, RoleNote, map_roles};
+pub use self::routine_grants::RoutineGrants;
 pub use self::squawk::syntax_errors;
 pub use self::units::{Interruption, Unit};
 

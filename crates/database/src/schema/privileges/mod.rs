@@ -6,6 +6,7 @@
 //! The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is included in every
 //! backup.
 
+pub mod partitions;
 pub(crate) mod reader;
 
 use reeve_domain::TenantId;
@@ -33,7 +34,9 @@ const CURRENT: &str = include_str!("current.sql");
 /// An SQL expression for the privilege options that are in force in the database. Null if no options are stored yet.
 pub(crate) const STATE: &str =
     "substring(obj_description(to_regnamespace('_reeve'), 'pg_namespace') FROM '^[{].*')::jsonb";
-const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
+/// The settings for Reeve's own SQL in a session that may have the tenant's. Catalog queries finish faster than the JIT
+/// compiler loads.
+const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off";
 
 /// Selects the tables on which row-level security hides every row from the role `$1`, because no policy applies to
 /// that role. If `$2` is true, it selects only tables that have no policy at all.
@@ -55,13 +58,18 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     audited_tables::prepare(server, setup).await?;
     let names_reader = !setup.roles.names_of(Role::Reader).is_empty();
-    let wanted = serde_json::json!({
+    let all_rows = setup.without_policies == Some(WithoutPolicies::Allow);
+    let mut wanted = serde_json::json!({
         "version": 1,
         "grants": grants_name(setup.grants),
         "roles": !setup.roles.is_empty(),
         "reader": names_reader,
-        "all_rows": setup.without_policies == Some(WithoutPolicies::Allow),
+        "all_rows": all_rows,
     });
+    if all_rows {
+        // `after.sql` fills this list. A database that lacks it must get it before a file can drop a policy.
+        wanted["had_policies"] = serde_json::json!([]);
+    }
     let wanted = literal(&wanted.to_string());
     let is_in_force = sqlx::raw_sql(tenants_own(format!("SELECT coalesce({STATE} @> {wanted}, false)")));
     if is_in_force.fetch_one(&mut *session).await?.try_get(0)? {
@@ -106,7 +114,8 @@ pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Erro
 /// The SQL of [`grant`], to run in an open transaction.
 pub fn grant_statements(setup: &Setup) -> String {
     let (after, views) = (filled(AFTER, setup), with_this_tenant(MATERIALIZED_VIEWS));
-    let mut sql = format!("{OWN_PATH}; {after}; {views}; {}", reader::grant_statement());
+    let (partitions, reader) = (partitions::close_statement(), reader::grant_statement());
+    let mut sql = format!("{OWN_PATH}; {after}; {partitions}; {views}; {reader}");
     sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
     sql
 }
@@ -209,10 +218,19 @@ pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setu
     let rows = rows.fetch_all(session).await?;
     let hidden = rows.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     if let Some(first) = hidden.first() {
+        let remedy = match setup.without_policies {
+            Some(_) => {
+                "--tables-without-policies allow does not open a table that has lost its last policy, or that forces \
+                 row security. Add a policy, or disable row security"
+            }
+            None => {
+                "Add a policy, or push with --tables-without-policies allow (all rows, unless row security is forced) \
+                 or deny (none)"
+            }
+        };
         return Err(unusable(format!(
             "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \
-             own the table, so it would see no rows. Add a policy, or push with --tables-without-policies allow (all \
-             rows, unless row security is forced) or deny (none)",
+             own the table, so it would see no rows. {remedy}",
             and_more(&hidden)
         )));
     }

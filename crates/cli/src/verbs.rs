@@ -230,7 +230,7 @@ pub const VERBS: &[Verb] = &[
     verb("key export", Reads, ITEM),
     verb("principal ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("principal edit", Changes, ITEM).reason(),
-    verb("principal revoke", Destroys, ITEM),
+    verb("principal revoke", Destroys, ITEM).accepts(&[Kind::StopsServices, Kind::RevokesPeople]),
     verb("principal reinstate", Changes, ITEM),
     verb("policy apply", Changes, ITEM),
     verb("policy ls", Reads, NAMED_LIST).aliases(&["list"]),

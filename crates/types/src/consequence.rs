@@ -37,6 +37,8 @@ macro_rules! kinds {
 
 kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
+    StopsServices: "stops_services", "stop-services", "A service, script or webhook that is in use stops working";
+    RevokesPeople: "revokes_people", "revoke-people", "Other identities of people lose their access too";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";

@@ -198,9 +198,13 @@ test("processes enroll once from a join token, and start again without it", asyn
   const id =
     /spiffe:[^,]+/.exec(new X509Certificate(await readFile(join(identity, "client.crt"))).subjectAltName ?? "")?.[0] ??
     "";
+  const version = async () => /"version": (\d+)/.exec(await fleet.cli("secret", "age", "a", "-o", "json"))?.[1];
+  const before = await version();
   await fleet.cli("principal", "revoke", id, "--confirm", id);
   await until(() => assert.rejects(reeve.resolve("a"), { reason: "REGISTRY_REFUSED" }));
   assert.equal(reeve.health().status, "down");
+  // The password that the service has read is replaced.
+  await until(async () => assert.notEqual(await version(), before));
 });
 
 test("a database under another host name, and a registry with a database's certificate, are refused", async (t) => {

@@ -52,7 +52,9 @@ struct Create {
 
 /// Revoke an API token immediately
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  reeve token revoke portal --reason 'it was committed to git'")]
+#[command(
+    after_help = "Examples:\n  reeve token revoke portal --reason replaced\n\nThe services that the token enrolled keep their access. If the token has leaked, use\n`reeve principal revoke token/NAME`, which also ends what it created and rotates the passwords that it read."
+)]
 struct Revoke {
     /// The token's name
     name: String,

@@ -273,6 +273,11 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     Ok((change, redeemed))
 }
 
+/// The principal that a service's or a person's join token enrolls.
+pub(crate) fn invitee(state: &State, token: &JoinToken) -> String {
+    redeemed(state, token, None).principal
+}
+
 fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedToken {
     let cluster = &state.cluster.name;
     let principal = match token.role {
@@ -353,12 +358,7 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     if principal.revoked {
         return Ok(Change::none());
     }
-    let other_admin = state
-        .principals
-        .values()
-        .filter(|p| identity::is_enrolled(state, &p.id))
-        .any(|p| p.role == Role::Admin && !p.revoked && p.id != principal.id);
-    if principal.role == Role::Admin && !other_admin {
+    if is_last_admin(state, &principal) {
         return Err(Refusal::LastAdmin(id.to_owned()));
     }
     enrollment::revoke_all(state, id);
@@ -367,6 +367,13 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     principal.modified = state.revision.next();
     state.principals.insert(id.to_owned(), principal);
     Ok(Change::of(format!("principal/{id}")))
+}
+
+/// Whether this principal is an admin, and no other enrolled admin is valid.
+pub(crate) fn is_last_admin(state: &State, principal: &Principal) -> bool {
+    let mut enrolled = state.principals.values().filter(|p| identity::is_enrolled(state, &p.id));
+    principal.role == Role::Admin
+        && !enrolled.any(|p| p.role == Role::Admin && !p.revoked && p.id != principal.id)
 }
 
 /// Removes a node from the cluster. Its id is never used again.

@@ -22,6 +22,11 @@ impl Role {
     pub const ALL: [Role; 6] =
         [Role::Node, Role::Agent, Role::Service, Role::Operator, Role::Auditor, Role::Admin];
 
+    /// Whether this is the role of a registry node or an agent.
+    pub fn is_host(self) -> bool {
+        matches!(self, Role::Node | Role::Agent)
+    }
+
     /// The role's name, as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -337,6 +337,9 @@ fn events(
             let id = change.resource.trim_start_matches("principal/");
             events.push(Event::Access(id.to_owned()));
         }
+        Command::Identity(access::identity::Command::Revoke(order)) => {
+            events.push(Event::Access(order.principal.clone()));
+        }
         Command::ManageReplication(order) => {
             if let replication::commands::Action::RemoveMember(member) = &order.action {
                 events.push(Event::Access(principal::agent_principal(state, member)));

@@ -1,4 +1,4 @@
-//! Starts scheduled credential rotations, a few at a time, on the leader only.
+//! Starts the credential rotations that the schedule or a revocation calls for, a few at a time, on the leader only.
 
 use std::time::Duration;
 
@@ -20,9 +20,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, settings: Rotation, stop: CancellationToken) {
     node.metrics.rotation_every_seconds.set((settings.every_ms / 1_000) as i64);
-    if settings.every_ms == 0 {
-        return loops::turn_off();
-    }
     let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut census = TenantCounts::default();
     while let Some(role) = rounds.next().await {

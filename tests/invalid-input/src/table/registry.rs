@@ -341,7 +341,8 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({
                 "requestId": "bad-1",
                 "principalId": "spiffe://hospital/svc/nobody",
-                "confirm": "spiffe://hospital/svc/nobody"
+                "confirm": "spiffe://hospital/svc/nobody",
+                "keep": ["spiffe://hospital/svc/ehr"]
             }),
             ends: BaselineOutcome::Refused(Reason::PrincipalNotFound),
             fields: vec![
@@ -349,6 +350,10 @@ fn access(csr: &str) -> Vec<RpcSpec> {
                 ("validate_only", ANY),
                 ("principal_id", NEVER),
                 ("reason", REASON),
+                ("keep", FieldKind::Many(1_000)),
+                ("keep[]", NEVER),
+                ("owner", EMPTY_OR_NOT),
+                ("only", ANY),
                 CONFIRM,
             ],
         },

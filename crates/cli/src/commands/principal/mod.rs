@@ -47,10 +47,10 @@ struct Edit {
     trial: DryRunArgs,
 }
 
-/// Revoke an identity's access immediately
+/// Revoke an identity, and all the access that it created
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke vera --reason 'her laptop was stolen'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nThe registry immediately refuses the identity's calls and closes its streams, whichever certificate it uses.\nThe tokens that the identity created stay valid, and this command lists them. An admin can enroll the identity again."
+    after_help = "Examples:\n  reeve principal revoke vera --dry-run\n  reeve principal revoke vera --keep svc/ehr,bob --owner ann --reason 'she has left'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nThe registry immediately refuses the identity's calls and closes its streams, whichever certificate it uses.\nThe tokens and identities that it created end too, and the passwords that they have read are rotated.\nNodes, agents, you and the last admin are never revoked with it. An admin can enroll the identity again."
 )]
 struct Revoke {
     /// The principal to revoke
@@ -61,6 +61,15 @@ struct Revoke {
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
+    /// The services, people and API tokens that stay valid, and are handed over
+    #[arg(long, value_delimiter = ',', value_name = "PRINCIPALS")]
+    keep: Vec<String>,
+    /// The person who takes over those in --keep; by default you
+    #[arg(long, requires = "keep", value_name = "PERSON")]
+    owner: Option<String>,
+    /// Revoke this identity alone; repeat the command later to end what it created
+    #[arg(long, conflicts_with = "keep")]
+    only: bool,
     /// Repeat the principal's name to confirm without a prompt
     #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
@@ -148,6 +157,15 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let name = args.principal;
     let id = id_of(&name, session).await;
     let id = id.map_err(|failure| failure.doing(format!("{name} was not revoked")))?;
+    let stays = |failure: Failure| failure.doing(format!("{id} was not revoked"));
+    let mut keep = Vec::new();
+    for kept in &args.keep {
+        keep.push(id_of(&kept.to_lowercase(), session).await.map_err(stays)?);
+    }
+    let owner = match &args.owner {
+        Some(owner) => id_of(&owner.to_lowercase(), session).await.map_err(stays)?,
+        None => String::new(),
+    };
     let stake = Confirmation {
         expected: &name,
         stays: format!("{id} was not revoked"),
@@ -160,9 +178,16 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         confirm: if confirm == name { id.clone() } else { confirm },
         validate_only: args.trial.dry_run,
+        keep,
+        owner,
+        only: args.only,
     };
     let answer = session.api()?.access().revoke_principal(session.ask(request)).await;
-    let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
+    let answer = answer.map_err(|status| match stays(Failure::from(status)) {
+        failure if failure.reason == Some(v1::ErrorReason::ConsequencesNotAccepted) => failure
+            .fix("hand over what must stay with --keep, or add the flag in parentheses; --dry-run lists everything"),
+        failure => failure,
+    })?;
     let would = format!("{id} would lose access immediately");
     args.trial.print(session, would, Revoked::from(answer.into_inner()))
 }

@@ -69,13 +69,28 @@ impl Show for Principal {
     }
 }
 
-/// A revoked principal, and the access that it may still have.
+/// A revoked principal, with the access that ends and the access that stays.
 #[derive(Debug, Serialize)]
 pub struct Revoked {
     #[serde(flatten)]
     principal: Principal,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remaining_access: Vec<RemainingAccess>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ended_access: Vec<EndedAccess>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unchecked: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unlisted_count: Option<u32>,
+}
+
+#[derive(Debug, Serialize)]
+struct EndedAccess {
+    kind: String,
+    id: String,
+    principal_id: String,
+    role: String,
+    in_use: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -96,18 +111,58 @@ impl From<v1::RevokePrincipalResponse> for Revoked {
             expire_time: time(one.expire_time),
             revoke_command: one.revoke_command,
         });
+        let ended = response.ended_access.into_iter().map(|one| EndedAccess {
+            role: plain(one.role().as_str_name(), "ROLE_"),
+            kind: one.kind,
+            id: one.id,
+            principal_id: one.principal_id,
+            in_use: one.in_use,
+        });
         Revoked {
             principal: response.principal.unwrap_or_default().into(),
             remaining_access: remaining.collect(),
+            ended_access: ended.collect(),
+            unchecked: response.unchecked,
+            unlisted_count: Some(response.unlisted_count).filter(|count| *count > 0),
         }
     }
 }
 
 impl Show for Revoked {
     fn page(&self) -> Page {
-        if self.remaining_access.is_empty() {
-            return self.principal.page();
+        let mut page = self.principal.page();
+        if !self.ended_access.is_empty() {
+            page = page.and(self.ended());
         }
+        if !self.remaining_access.is_empty() {
+            page = page.and(self.remaining());
+        }
+        let mut notes: Vec<String> =
+            self.unchecked.iter().map(|what| format!("not checked: {what}")).collect();
+        notes.extend(self.unlisted_count.map(|count| format!("{count} more are not listed")));
+        if !notes.is_empty() {
+            page = page.and(Page::sentences(notes.join("\n")));
+        }
+        page
+    }
+}
+
+impl Revoked {
+    fn ended(&self) -> Page {
+        let rows = self.ended_access.iter().map(|one| {
+            let used = if one.in_use { "yes" } else { "" };
+            vec![one.kind.replace('_', " "), one.id.clone(), one.role.clone(), used.to_owned()]
+        });
+        let ended = table(["KIND", "ID", "ROLE", "IN USE"], rows).under("These end with it:");
+        match self.ended_access.iter().any(|one| one.kind == "password") {
+            true => {
+                ended.over("A password works until its rotation is done; `reeve op ls` shows the progress.")
+            }
+            false => ended,
+        }
+    }
+
+    fn remaining(&self) -> Page {
         let rows = self.remaining_access.iter().map(|one| {
             vec![
                 one.kind.replace('_', " "),
@@ -117,8 +172,7 @@ impl Show for Revoked {
                 one.revoke_command.clone(),
             ]
         });
-        let remaining = table(["KIND", "ID", "ROLE", "EXPIRES", "TO REVOKE"], rows);
-        self.principal.page().and(remaining.under("Its tokens and other identities stay valid:"))
+        table(["KIND", "ID", "ROLE", "EXPIRES", "TO REVOKE"], rows).under("These stay valid:")
     }
 }
 

@@ -5,4 +5,5 @@ pub(crate) mod connect;
 pub(crate) mod leaks;
 pub(crate) mod logins;
 pub(crate) mod pool;
+pub(crate) mod revocation;
 pub(crate) mod rotation;

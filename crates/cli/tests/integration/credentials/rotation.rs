@@ -7,6 +7,7 @@ use reeve_client::{Access, Fleet as Service};
 use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;
 
+use super::revocation;
 use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
@@ -78,6 +79,7 @@ async fn clients_receive_the_new_credential_after_a_manual_rotation() -> Result<
     ensure!(code == Some(2) && output.contains("grace"), "{code:?} {output}");
     let (code, table) = admin.code_and_output("secret age --clients")?;
     ensure!(code == Some(0) && table.contains("v3") && table.contains("/svc/ehr"), "{table}");
+    revocation::a_revoked_person_loses_all_access(&fleet, &admin).await.context("a revocation")?;
     let (code, out) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
     ensure!(code == Some(0), "{out}");
     let (code, output) = admin.code_and_output("secret rotate cho-ray --no-wait")?;

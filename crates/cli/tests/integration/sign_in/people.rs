@@ -106,17 +106,17 @@ impl World {
     pub(super) async fn revocation(&self) -> Result<()> {
         self.admin_sees(
             &format!("principal revoke {EMAIL} --confirm {EMAIL} --dry-run"),
-            &["reeve token revoke nightly"],
+            &["These end with it:", "nightly"],
         )?;
         self.admin_sees(&format!("principal edit admin --email {EMAIL}"), &[EMAIL])?;
         let found = self.admin("audit search --person ld7 --action api_token")?;
         let id = super::text(&found["events"][0]["actor"]);
         let revoked = self.admin(&format!("principal revoke {id} --confirm {id}"))?;
-        let remaining = &revoked["remaining_access"];
+        // The admin now has the same address, but a revocation never reaches its own caller.
         ensure!(
             revoked["revoked"] == true
-                && remaining[0]["id"] == "nightly"
-                && remaining[1]["kind"] == "identity",
+                && revoked["ended_access"][0]["id"] == "nightly"
+                && revoked["remaining_access"][0]["kind"] == "identity",
             "{revoked}"
         );
         self.catch_up().await

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::owner;
 use crate::access::principal;
 use crate::access::role::{Role, Scope};
 use crate::digest::{self, Hash};
@@ -155,11 +156,11 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
         }
         Some(known) if !known.revoked => check_same_scope(state, &principal, &scope)?,
         _ => {
-            state.identities.inviters.remove(&principal);
+            owner::forget(state, &principal);
             principal::admit(state, at, &principal, order.role, scope);
         }
     }
-    state.identities.inviters.entry(principal.clone()).or_default().insert(actor.to_owned());
+    owner::add_inviter(state, &principal, actor.to_owned());
     let token = EnrollmentToken {
         principal,
         secret_hash: order.secret_hash,

@@ -11,8 +11,10 @@
 //! encrypted.
 
 pub mod enrollment;
+mod owner;
 pub mod profile;
 pub mod provider_session;
+pub mod revocation;
 pub mod session;
 pub mod sso;
 pub mod token;
@@ -22,8 +24,7 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::access::role::Role;
-use crate::cluster::version::{self, RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::ids::{SessionId, Stamp, TokenId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
@@ -38,7 +39,7 @@ pub struct Identities {
     pub sessions: OrdMap<SessionId, session::Session>,
     /// The people who have used single sign-on, by principal.
     pub people: OrdMap<String, sso::Person>,
-    /// The creator of each open join token for a person or a service.
+    /// The creator of each open join token.
     pub invitations: OrdMap<TokenId, String>,
     /// Maps each enrolled person or service to its inviters: the principals that created its join tokens.
     pub inviters: OrdMap<String, BTreeSet<String>>,
@@ -62,6 +63,10 @@ pub struct Identities {
     /// sign-in removes the entry. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub refused: OrdMap<String, Stamp>,
+    /// The owners of each principal that has been handed over. Any other principal is owned by those who created its
+    /// tokens. Not serialized while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub owners: OrdMap<String, BTreeSet<String>>,
 }
 
 impl Identities {
@@ -92,6 +97,7 @@ pub enum Command {
     UpdateProfile(profile::Update),
     Withdraw(provider_session::Withdraw),
     Refresh(provider_session::Refresh),
+    Revoke(Box<revocation::Revoke>),
 }
 
 impl Command {
@@ -116,6 +122,7 @@ impl Command {
             Command::UpdateProfile(order) => profile::update(state, actor, order)?,
             Command::Withdraw(order) => order.apply(state, at),
             Command::Refresh(order) => order.apply(state, at),
+            Command::Revoke(order) => order.apply(state, actor)?,
         };
         Ok((change, Answer::Done))
     }
@@ -168,6 +175,9 @@ impl Command {
                     .detail(move || order.summary()),
             Command::Refresh(_) =>
                 Description::new(RELEASE_0_3, "session.refresh", Requirement::Pilot, Effect::Plain),
+            Command::Revoke(order) =>
+                Description::new(RELEASE_0_5, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain)
+                    .detail(move || order.summary()),
         }
     }
 }
@@ -204,9 +214,10 @@ pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {
 
 /// Records the creator of a join token. Also removes the entries of join tokens that no longer exist.
 pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
-    let token = state.tokens.get(id);
-    let is_host = token.is_none_or(|token| matches!(token.role, Role::Node | Role::Agent));
-    if is_host || state.cluster.version < version::RELEASE_0_2 {
+    // A token with which a node rejoins is created by that node.
+    let token = state.tokens.get(id).filter(|token| token.former.is_none());
+    let since = token.map(|token| if token.role.is_host() { RELEASE_0_5 } else { RELEASE_0_2 });
+    if since.is_none_or(|since| state.cluster.version < since) {
         return;
     }
     let known = std::mem::take(&mut state.identities.invitations).into_iter();
@@ -220,10 +231,10 @@ pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
 /// certificates are invalid, so the earlier inviters are removed.
 pub(crate) fn note_enrollment(state: &mut State, id: &TokenId, principal: &str) {
     if state.principals.get(principal).is_some_and(|known| known.revoked) {
-        state.identities.inviters.remove(principal);
+        owner::forget(state, principal);
     }
-    if let Some(inviter) = state.identities.invitations.remove(id) {
-        let inviters = state.identities.inviters.entry(principal.to_owned());
-        inviters.or_default().insert(inviter);
+    let is_host = state.tokens.get(id).is_some_and(|token| token.role.is_host());
+    if let Some(inviter) = state.identities.invitations.remove(id).filter(|_| !is_host) {
+        owner::add_inviter(state, principal, inviter);
     }
 }

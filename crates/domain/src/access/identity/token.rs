@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::owner;
 use crate::access::principal;
 use crate::access::role::{Role, Scope};
 use crate::digest::Hash;
@@ -78,6 +79,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
     }
     for (old, token) in state.identities.tokens.clone() {
         if token.expires.plus_millis(KEPT_MS) <= at || old == id {
+            owner::pass_on(state, &old);
             state.identities.tokens.remove(&old);
             if old != id {
                 state.principals.remove(&old);

@@ -73,6 +73,7 @@ fn rest(state: &State) -> State {
         logins: Default::default(),
         certificates: Default::default(),
         holders: Default::default(),
+        readers: Default::default(),
         findings: Default::default(),
         alerts: Default::default(),
         alerts_told: Default::default(),
@@ -94,6 +95,7 @@ fn rest(state: &State) -> State {
         maintenance: Default::default(),
         ..state.clone()
     };
+    rest.identities.invitations.clear();
     rest.identities.sessions.clear();
     rest.identities.provider_sessions.clear();
     rest.policies.approvals.clear();

@@ -20,6 +20,7 @@ use crate::ids::NodeId;
 use crate::machine::command::Command;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::credential::readers;
 use crate::tenant::location_history;
 
 /// The formats of a log entry. Each pair holds a cluster version and the format that this version introduced.
@@ -81,6 +82,7 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     let had_history = location_history::is_kept(state);
     if (state.cluster.version + 1..=order.to).contains(&RELEASE_0_5) {
         suspect::mark_all(state);
+        readers::begin(state);
     }
     state.cluster.version = order.to;
     if !had_history && location_history::is_kept(state) {

@@ -84,6 +84,11 @@ impl Requests {
         Some(if known.hash == key.hash { Ok(known) } else { Err(Refusal::RequestIdReused) })
     }
 
+    /// Whether this principal has requested a change within about a day.
+    pub fn has_any(&self, principal: &str) -> bool {
+        self.counts.contains_key(principal)
+    }
+
     /// Refuses a new request if the table is full. Results are never evicted early.
     pub fn check_capacity(&self, principal: &str) -> Result<(), Refusal> {
         let held = self.counts.get(principal).copied().unwrap_or(0);

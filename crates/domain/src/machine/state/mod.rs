@@ -27,6 +27,7 @@ use crate::schema::migration::Migrations;
 use crate::schema::{Channel, ChunkHash, StoredChunk};
 use crate::secret::Sealed;
 use crate::tenant::credential::CredentialHolder;
+use crate::tenant::credential::readers::Readers;
 use crate::tenant::isolation::Finding;
 use crate::tenant::{Class, Status, Tenant, erasure, location_history};
 use crate::values::{Claim, Name};
@@ -77,6 +78,9 @@ pub struct State {
     /// The clients that received each tenant's password. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub holders: OrdMap<TenantId, Vec<CredentialHolder>>,
+    /// The principals that have read each tenant's current password. Left out while empty.
+    #[serde(default, skip_serializing_if = "Readers::is_empty")]
+    pub readers: Readers,
     /// Alerts, open and recently resolved. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub alerts: OrdMap<AlertId, Alert>,
@@ -492,6 +496,7 @@ impl State {
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
         self.holders.remove(id);
+        self.readers.forget(id);
         self.tenant_limits.remove(id);
         let logins = std::mem::take(&mut self.logins).into_iter();
         self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();

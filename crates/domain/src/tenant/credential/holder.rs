@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::credential::Slot;
+use crate::tenant::credential::{Slot, readers};
 
 /// The maximum number of holders that are kept for one tenant. At this limit, a new holder evicts the holder that read
 /// the password least recently. If the new holder's principal has reached [`HOLDERS_PER_PRINCIPAL_MAX`], one of that
@@ -90,6 +90,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
         }
     }
     keep(state, &order.tenant, holders);
+    readers::record(state, &order.tenant, actor);
     Ok(Change::tenant(&order.tenant))
 }
 

@@ -7,6 +7,7 @@
 //! ```
 
 mod holder;
+pub mod readers;
 pub(crate) mod rotate;
 pub mod rotation_schedule;
 

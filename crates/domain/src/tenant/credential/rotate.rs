@@ -195,6 +195,7 @@ pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
     };
     let tenant = state.tenant(&operation.tenant)?;
     let unknown = credential::may_be_unknown(state, tenant.credential_published());
+    let is_new = tenant.credential.version < next.version;
     // A restored registry may not know every client that holds the old password. It cannot wait for acknowledgements
     // from unknown clients, so in that case the rotation waits for the whole grace period.
     let drains = operation.steps.iter().any(|s| s.goal == Goal::DrainClients);
@@ -203,11 +204,14 @@ pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
     operation.steps[index].proof =
         vec![format!("credential: v{} is in force, on login {}", next.version, next.slot.letter())];
     let activated = state.edit_tenant(&operation.tenant, at, |tenant| {
-        if tenant.credential.version < next.version {
+        if is_new {
             tenant.credential.activate(at, next);
         }
         Ok(())
     });
+    if is_new {
+        state.readers.forget(&operation.tenant);
+    }
     // The password is now stored in the tenant's row.
     operation.wanted = None;
     activated.map(drop)

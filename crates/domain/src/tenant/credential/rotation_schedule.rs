@@ -1,4 +1,4 @@
-//! Plans which credentials are due for scheduled rotation.
+//! Plans which credentials are due for rotation, because of their age or after a revocation.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms
     due
 }
 
-/// The tenants whose credential should be rotated now. Only tenants whose agent is reachable are included.
+/// The tenants whose credential should be rotated now. Those whose password a revoked principal may know come first.
+/// Only tenants whose agent is reachable are included.
 pub fn due(
     state: &State,
     census: &TenantCounts,
@@ -44,8 +45,12 @@ pub fn due(
     now: Stamp,
     schedule: Schedule,
 ) -> Vec<TenantId> {
-    let overdue = overdue(state, census, now, schedule.every_ms);
-    if overdue.is_empty() {
+    let exposed = &state.readers.exposed;
+    let mut wanted: Vec<&Tenant> = exposed.iter().filter_map(|id| state.tenant(id).ok()).collect();
+    wanted.retain(|tenant| tenant.status == Status::Active);
+    let overdue = overdue(state, census, now, schedule.every_ms).into_iter();
+    wanted.extend(overdue.filter(|tenant| !exposed.contains(&tenant.id)));
+    if wanted.is_empty() {
         return Vec::new();
     }
     let answers = |id: &TenantId| liveness.answers_for(state, id, now);
@@ -66,7 +71,7 @@ pub fn due(
         let last = failed.get(&tenant.id);
         last.is_some_and(|last| now.millis_since(*last) < AGAIN_MS)
     };
-    let free = overdue
+    let free = wanted
         .into_iter()
         .filter(|tenant| tenant.operation.is_none() && tenant.dispute.is_none() && !rests(tenant))
         .filter(|tenant| answers(&tenant.id));

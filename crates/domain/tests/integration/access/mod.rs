@@ -5,3 +5,4 @@ pub mod enrollment;
 pub mod identity;
 pub mod logins;
 pub mod people;
+pub mod revocation;

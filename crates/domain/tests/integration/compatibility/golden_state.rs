@@ -162,6 +162,7 @@ fn busy() -> State {
     world.state.cluster.holders_since = Some(Stamp(1_000));
     // Clear these fields, because the golden files are older than they are. The log in `replay.rs` covers them.
     world.state.identities = Default::default();
+    world.state.readers = Default::default();
     world.state.location_history = Default::default();
     world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
@@ -254,6 +255,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         left_databases: _,
         policies: _,
         identities: _,
+        readers: _,
         allowed_hosts: _,
         webhooks: _,
         cdc: _,

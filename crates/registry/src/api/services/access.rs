@@ -147,30 +147,7 @@ impl AccessService for AccessHandler {
         request: Request<v1::RevokePrincipalRequest>,
     ) -> Result<Response<v1::RevokePrincipalResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let key = self.ctx.key(&call, &wire)?;
-        let reason = parse::reason(wire.reason)?;
-        if let Kind::Node(id) = parse::principal("principal_id", &wire.principal_id)?.kind() {
-            let why = format!(
-                "is a node, and revoking it would not remove its vote; use `reeve cluster remove-node {id}`"
-            );
-            return Err(BadField::new("principal_id", why).into());
-        }
-        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        parse::confirmed(&wire.confirm, &wire.principal_id, "the principal", wire.validate_only)?;
-        let command = Command::RevokePrincipal { principal: wire.principal_id };
-        let intent = Intent::new(command).once(key).because(reason);
-        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
-        let Answer::Principal(id) = &answered.answer else {
-            return Err(status::odd_answer("a principal"));
-        };
-        Ok(Response::new(v1::RevokePrincipalResponse {
-            principal: answered
-                .state
-                .principals
-                .get(id)
-                .map(|known| convert::principal(&answered.state, known)),
-            remaining_access: super::identity::people::remaining_access(&answered.state, id),
-        }))
+        super::identity::revocation::revoke(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn who_am_i(

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Attempt, Change, Dialog, Outcome, arguments, reason_field};
 use crate::console::form::Field;
-use crate::console::format::{path, short_name};
+use crate::console::format::{kind_and_name, path, short_name};
 use crate::console::markup::{code, lines, text};
 use crate::console::visit::{Visit, change, local, read};
 
@@ -60,10 +60,17 @@ impl Change for RevokePrincipal {
         let name = short_name(visit.target());
         Ok(Dialog {
             title: visit.fill("Revoke {}", &[&visit.name(visit.target())]),
-            effect: visit.t("Its certificates and sessions stop working at once."),
+            effect: visit
+                .t("It loses its access at once, and so do the tokens and identities that it created."),
             verb: visit.t("Revoke"),
             back: path(&["access"]),
-            fields: vec![reason_field(visit)],
+            fields: vec![
+                Field::text("keep", visit.t("Identities to keep"), visit.field("keep"))
+                    .with_hint(visit.t("Optional. For example: svc/ehr, person/bob, token/portal")),
+                Field::text("owner", visit.t("Hand them over to"), visit.field("owner"))
+                    .with_hint(visit.t("Optional. By default you. For example: person/ann")),
+                reason_field(visit),
+            ],
             name_to_type: Some(name.to_owned()),
             ..Dialog::default()
         })
@@ -71,12 +78,20 @@ impl Change for RevokePrincipal {
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let (id, reason) = (visit.target(), visit.field("reason"));
+        let cluster = id.strip_suffix(kind_and_name(id)).unwrap_or_default();
+        let full_id =
+            |name: &str| if name.contains(':') { name.to_owned() } else { format!("{cluster}{name}") };
+        let keep: Vec<&str> = visit.field("keep").split([',', ' ']).filter(|name| !name.is_empty()).collect();
+        let owner = if keep.is_empty() { "" } else { visit.field("owner").trim() };
         let request = v1::RevokePrincipalRequest {
             request_id: attempt.request_id,
             principal_id: id.to_owned(),
             reason: reason.to_owned(),
             confirm: id.to_owned(),
             validate_only: attempt.validate_only,
+            keep: keep.iter().copied().map(full_id).collect(),
+            owner: if owner.is_empty() { String::new() } else { full_id(owner) },
+            only: false,
         };
         let response = AccessServiceClient::new(visit.channel()).revoke_principal(change(request)).await?;
         let response = response.into_inner();
@@ -85,13 +100,25 @@ impl Change for RevokePrincipal {
             (visit.t("Principal"), code(&principal.id)),
             (visit.t("Role"), text(visit.word(principal.role().as_str_name()))),
         ];
+        for access in &response.ended_access {
+            let label = if access.in_use { visit.t("In use, and ends too") } else { visit.t("Ends too") };
+            let role = visit.word(access.role().as_str_name());
+            facts.push((label, text(format!("{} {} ({role})", access.kind, access.id))));
+        }
         for access in &response.remaining_access {
             let role = visit.word(access.role().as_str_name());
             let what = text(format!("{} {} ({role})", access.kind, access.id));
             facts.push((visit.t("Still valid"), lines([what, code(&access.revoke_command)])));
         }
+        facts.extend(response.unchecked.iter().map(|what| (visit.t("Not checked"), text(what))));
+        if response.unlisted_count > 0 {
+            facts.push((visit.t("Not listed"), text(response.unlisted_count.to_string())));
+        }
+        let keep = keep.join(",");
+        let options =
+            [("--keep", keep.as_str()), ("--owner", owner), ("--reason", reason), ("--confirm", id)];
         Ok(Outcome {
-            command: arguments(&["principal", "revoke", id], &[("--reason", reason), ("--confirm", id)]),
+            command: arguments(&["principal", "revoke", id], &options),
             facts,
             next: path(&["access"]),
         })

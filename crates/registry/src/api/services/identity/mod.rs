@@ -1,7 +1,8 @@
 //! IdentityService: API tokens, enrollment tokens, sessions and single sign-on.
 
 mod enrollment_tokens;
-pub(super) mod people;
+mod people;
+pub(super) mod revocation;
 mod sessions;
 mod sign_in;
 mod tokens;

@@ -1,9 +1,9 @@
-//! Manages people's names and email addresses, and lists the access that a revoked person may still have.
+//! Manages people's names and email addresses.
 
-use reeve_convert::{self as convert, time};
+use reeve_convert as convert;
+use reeve_domain::Command;
+use reeve_domain::access::identity;
 use reeve_domain::access::identity::profile::{self, Profile};
-use reeve_domain::access::identity::{self, token};
-use reeve_domain::{Command, Stamp, State};
 use reeve_proto::{error, v1};
 use tonic::Status;
 use unicode_normalization::UnicodeNormalization;
@@ -13,7 +13,6 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::parse;
 use crate::api::request::read_level::{self, ReadConsistency};
-use crate::controllers;
 use crate::policy::{self, Intent};
 
 pub(super) async fn list(
@@ -58,52 +57,4 @@ pub(super) async fn update(
     Ok(v1::UpdatePersonResponse {
         principal: state.principals.get(&id).map(|known| convert::principal(&state, known)),
     })
-}
-
-/// Lists the access that remains after a principal is revoked: the valid tokens that the principal created, and any
-/// other identities of the same person. The tokens are not revoked automatically, because applications may depend on
-/// them.
-pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
-    let now = controllers::now(state);
-    let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);
-    let mut found = Vec::new();
-    let mut add = |kind: &str, id: &str, role, expires: Option<Stamp>, noun: Option<&str>| {
-        found.push(v1::RemainingAccess {
-            kind: kind.to_owned(),
-            id: id.to_owned(),
-            role: convert::role(role).into(),
-            expire_time: expires.map(time::timestamp),
-            revoke_command: noun.map(|noun| format!("reeve {noun} revoke {id}")).unwrap_or_default(),
-        });
-    };
-    for (id, known) in &state.identities.tokens {
-        if known.creator == revoked
-            && token::active(state, id, now).is_some()
-            && let Some(role) = role_of(id)
-        {
-            add("api_token", known.name.as_str(), role, Some(known.expires), Some("token"));
-        }
-    }
-    for (id, known) in &state.identities.enrollment_tokens {
-        if known.creator == revoked
-            && let Some(role) = role_of(&known.principal)
-        {
-            add("enrollment_token", id.as_str(), role, None, Some("enrollment-token"));
-        }
-    }
-    for (id, creator) in &state.identities.invitations {
-        if creator == revoked
-            && let Some(open) = state.tokens.get(id).filter(|open| now < open.expires)
-        {
-            add("join_token", id.as_str(), open.role, Some(open.expires), None);
-        }
-    }
-    for id in state.identities.profiles.keys() {
-        if profile::is_same_person(state, id, revoked)
-            && let Some(role) = role_of(id)
-        {
-            add("identity", id, role, None, Some("principal"));
-        }
-    }
-    found
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::{JoinToken, v1};
+use reeve_domain::access::identity::profile::short_id;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
@@ -149,10 +150,9 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     });
-    session.api()?.identities().revoke_enrollment_token(request).await?;
-    session
-        .say("replicas that have enrolled keep their access; `reeve principal revoke` removes that access");
-    args.trial.print(session, format!("token {id} would be revoked"), Revoked { id })
+    let revoked = session.api()?.identities().revoke_enrollment_token(request).await?.into_inner();
+    let would = format!("token {id} would be revoked");
+    args.trial.print(session, would, Revoked { id, principal_id: revoked.principal_id })
 }
 
 #[derive(Serialize)]
@@ -206,11 +206,19 @@ impl Show for NewToken {
 #[derive(Serialize)]
 struct Revoked {
     id: String,
+    /// Empty in the response to a repeated request.
+    principal_id: String,
 }
 
 impl Show for Revoked {
     fn page(&self) -> Page {
-        pairs([("token", self.id.clone()), ("state", "revoked".to_owned())])
+        let principal = match self.principal_id.as_str() {
+            "" => "PRINCIPAL",
+            id => short_id(id),
+        };
+        pairs([("token", self.id.clone()), ("state", "revoked".to_owned())]).and(format!(
+            "Replicas that have enrolled keep their access. To end it, run:\n  reeve principal revoke {principal}"
+        ))
     }
 }
 
@@ -256,5 +264,16 @@ impl Show for Tokens {
             wide("BY"),
         ];
         table(head, self.tokens.iter().map(row)).or("no enrollment tokens")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_names_the_command_that_ends_the_replicas_access() {
+        let revoked = Revoked { id: "3f9a1c2e77b0".into(), principal_id: "spiffe://main/svc/portal".into() };
+        assert!(revoked.table().contains("reeve principal revoke svc/portal"));
     }
 }

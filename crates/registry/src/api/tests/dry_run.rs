@@ -412,7 +412,8 @@ async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
         assert_eq!(world.state().identities.enrollment_tokens.is_empty(), validate_only);
         revoke.id = created.enrollment_token.unwrap().id;
     }
-    dry_run_then_apply!(world, identity.revoke_enrollment_token(revoke));
+    let (would, did) = dry_run_then_apply!(world, identity.revoke_enrollment_token(revoke));
+    assert!(would.principal_id.contains("/svc/") && would.principal_id == did.principal_id);
     identity.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await.unwrap();
     let end = v1::EndSessionRequest {
         session_id: world.state().identities.sessions.keys().next().unwrap().to_string(),

@@ -199,10 +199,13 @@ impl Change for RevokeEnrollmentToken {
             reason: reason.to_owned(),
             validate_only: attempt.validate_only,
         };
-        IdentityServiceClient::new(visit.channel()).revoke_enrollment_token(change(request)).await?;
+        let response =
+            IdentityServiceClient::new(visit.channel()).revoke_enrollment_token(change(request)).await?;
+        let principal = response.into_inner().principal_id;
+        let end = code(format!("reeve principal revoke {}", kind_and_name(&principal)));
         Ok(Outcome {
             command: arguments(&["enrollment-token", "revoke", id], &[("--reason", reason)]),
-            facts: vec![(visit.t("Id"), code(id))],
+            facts: vec![(visit.t("Id"), code(id)), (visit.t("Still valid"), lines([text(&principal), end]))],
             next: path(&["access"]),
         })
     }

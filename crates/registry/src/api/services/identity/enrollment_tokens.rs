@@ -102,11 +102,13 @@ pub(super) async fn revoke(
     let id =
         TokenId::parse(&wire.id).map_err(|_| BadField::new("id", "must be the 12 characters after jt_"))?;
     let reason = parse::reason(wire.reason)?;
-    let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    let state = ctx.state_with(call, |state| state.identities.enrollment_tokens.contains_key(&id)).await?;
+    let permit = policy::decide(&state, &call.caller, call.action(), None)?;
+    let principal_id = state.identities.enrollment_tokens.get(&id).map(|token| token.principal.clone());
     let command = Command::Identity(identity::Command::RevokeEnrollmentToken(id));
     let intent = Intent::new(command).once(key).because(reason);
     ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
-    Ok(v1::RevokeEnrollmentTokenResponse {})
+    Ok(v1::RevokeEnrollmentTokenResponse { principal_id: principal_id.unwrap_or_default() })
 }
 
 fn mint(root: &str, other_root: Option<&str>) -> Result<JoinToken, token::Error> {

@@ -21,6 +21,7 @@ import { dialects } from "./dialects.js";
  * @property {string[]} [graph] The groups that Microsoft Graph lists. Without them it refuses.
  * @property {boolean} [disabled] The account is gone.
  * @property {boolean} [small] Lists the groups only at the userinfo endpoint.
+ * @property {boolean} [online] Refuses the scope `offline_access` in the device flow, although it lists that scope.
  * @property {boolean} [rotate] Replaces the signing key.
  * @property {boolean} [down] Answers everything with 503.
  * @property {string[]} [redirects] Registers the client's redirect URIs. They stay registered.
@@ -91,6 +92,9 @@ function newProvider() {
     }
     if (body?.device_code) body.interval = 1;
     const route = ctx.oidc?.route;
+    if (settings.online && route === "device_authorization" && String(ctx.oidc.body?.scope).includes("offline_access")) {
+      Object.assign(ctx, { status: 400, body: { error: "invalid_scope" } });
+    }
     if (!settings.like || !body || !["device_authorization", "token"].includes(route)) return;
     const refusal = dialects[settings.like]({ route, form: ctx.oidc.body ?? {}, hasHeader: ctx.get("authorization") !== "", body });
     if (refusal) Object.assign(ctx, { status: 400, body: { error: "invalid_request", error_description: refusal } });
@@ -124,7 +128,7 @@ async function handle(request, response) {
   if (!accountId) return provider.interactionFinished(request, response, { error: "access_denied", error_description: "not assigned" });
   const { params } = await provider.interactionDetails(request, response);
   const grant = new provider.Grant({ accountId, clientId: String(params.client_id) });
-  grant.addOIDCScope("openid profile email");
+  grant.addOIDCScope("openid profile email offline_access");
   const result = { login: { accountId }, consent: { grantId: await grant.save() } };
   return provider.interactionFinished(request, response, result);
 }

@@ -31,13 +31,16 @@ pub struct Sso {
     pub device_pkce: bool,
     /// More parameters for the provider's sign-in page, as a query string.
     pub authorization_parameters: String,
-    /// How often the leader rechecks each session with the provider. Only sessions that have a refresh token are
-    /// rechecked. 0: never.
+    /// How often the leader rechecks each session with the provider. A session without a refresh token cannot be
+    /// rechecked, and ends after an hour, or after this interval if it is longer. 0: never, and no such limit.
     pub recheck_ms: u64,
     /// A PEM file with the only CAs to trust for the provider. Empty: the default CAs.
     pub ca_file: PathBuf,
-    /// The scopes to request, separated by spaces. Some providers need `groups` and `offline_access` as well.
+    /// The scopes to request, separated by spaces. Some providers need `groups` as well.
     pub scopes: String,
+    /// Adds the scope `offline_access`, which asks for a refresh token, if the provider lists it. It is not added for
+    /// Keycloak, which issues refresh tokens without it.
+    pub offline_access: bool,
     /// The claim whose value becomes the name of a person's principal.
     pub name_claim: String,
     /// The claim that lists a person's groups. Use dots to name a nested claim, as in `realm_access.roles`.
@@ -70,6 +73,7 @@ impl Default for Sso {
             recheck_ms: 15 * 60_000,
             ca_file: PathBuf::new(),
             scopes: "openid profile email".to_owned(),
+            offline_access: true,
             name_claim: "preferred_username".to_owned(),
             groups_claim: "groups".to_owned(),
             admin_groups: Vec::new(),

@@ -27,6 +27,7 @@ use crate::config::Sso;
 /// The maximum length of a code or URL that the node passes on from the provider.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
+const OFFLINE_ACCESS: &str = "offline_access";
 /// If a device flow uses PKCE, its secret starts with this prefix and has the form `pkce.VERIFIER.DEVICE_CODE`.
 const WITH_VERIFIER: &str = "pkce.";
 
@@ -101,12 +102,18 @@ impl<'a> Provider<'a> {
             self.sso.device_pkce && self.issuer.supports("code_challenge_methods_supported", "S256");
         let verifier = verifier.filter(|_| uses_pkce);
         let challenge = verifier.map(challenge);
-        let mut form = vec![("scope", self.sso.scopes.as_str())];
+        let scopes = scopes(self.sso, &self.issuer.discovery);
+        let mut form = vec![("scope", scopes.as_str())];
         if let Some(challenge) = &challenge {
             form.extend([("code_challenge", challenge.as_str()), ("code_challenge_method", "S256")]);
         }
         let client = Client::of(self.sso, Kind::Certificate);
-        let answer = client.post(&self.issuer, "device_authorization_endpoint", &form).await?;
+        let mut answer = client.post(&self.issuer, "device_authorization_endpoint", &form).await?;
+        // A provider may list `offline_access`, and still refuse it to this client.
+        if answer["error"] == "invalid_scope" && scopes != self.sso.scopes {
+            form[0] = ("scope", self.sso.scopes.as_str());
+            answer = client.post(&self.issuer, "device_authorization_endpoint", &form).await?;
+        }
         if let Some(error) = error_in(&answer) {
             return Err(Error::Rejected(format!("it refused the device flow ({error})")));
         }
@@ -150,7 +157,7 @@ impl<'a> Provider<'a> {
             .append_pair("response_type", "code")
             .append_pair("client_id", &self.sso.client_id)
             .append_pair("redirect_uri", &flow.redirect_uri)
-            .append_pair("scope", &self.sso.scopes)
+            .append_pair("scope", &scopes(self.sso, &self.issuer.discovery))
             .append_pair("state", &flow.state())
             .append_pair("nonce", &flow.derive("nonce"))
             .append_pair("code_challenge", &challenge(&flow.derive("verifier")))
@@ -228,6 +235,19 @@ impl<'a> Provider<'a> {
     }
 }
 
+/// The scopes to request. Most providers issue a refresh token only for `offline_access`, but Google refuses that scope
+/// and does not list it. Keycloak lists it, but its offline tokens outlive a sign-out, and its ordinary ones do not.
+fn scopes(sso: &Sso, discovery: &Value) -> String {
+    let mut listed = discovery["scopes_supported"].as_array().into_iter().flatten();
+    let endpoint = discovery["token_endpoint"].as_str().unwrap_or_default();
+    let is_added = sso.offline_access
+        && sso.recheck_ms > 0
+        && listed.any(|scope| scope == OFFLINE_ACCESS)
+        && !endpoint.ends_with("/protocol/openid-connect/token")
+        && sso.scopes.split(' ').all(|scope| scope != OFFLINE_ACCESS);
+    if is_added { format!("{} {OFFLINE_ACCESS}", sso.scopes) } else { sso.scopes.clone() }
+}
+
 /// Fails if the token endpoint returned an error. An error about the person becomes `Error::Refused`, and an error
 /// about Reeve's client becomes `Error::Rejected`.
 fn check_granted(answer: &Value) -> Result<(), Error> {
@@ -264,4 +284,32 @@ fn refresh_token(answer: &Value) -> Option<Zeroizing<String>> {
 fn text(answer: &Value, key: &str) -> Option<String> {
     let found = answer[key].as_str()?;
     convert::line(key, found, TEXT_BYTES_MAX).ok().map(|()| found.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn offline_access_is_requested_only_where_it_is_listed_and_needed() {
+        let provider = |path: &str, listed: &str| json!({"token_endpoint": format!("https://id.example{path}"), "scopes_supported": ["openid", listed]});
+        let okta = provider("/oauth2/v1/token", OFFLINE_ACCESS);
+        let keycloak = provider("/realms/hospital/protocol/openid-connect/token", OFFLINE_ACCESS);
+        let google = provider("/token", "email");
+        let named = Sso { scopes: "openid offline_access".to_owned(), ..Sso::default() };
+        for (sso, discovery, times) in [
+            (Sso::default(), &okta, 1),
+            (named.clone(), &okta, 1),
+            (Sso { offline_access: false, ..Sso::default() }, &okta, 0),
+            (Sso { recheck_ms: 0, ..Sso::default() }, &okta, 0),
+            (Sso::default(), &keycloak, 0),
+            (named, &keycloak, 1),
+            (Sso::default(), &google, 0),
+            (Sso::default(), &Value::Null, 0),
+        ] {
+            assert_eq!(scopes(&sso, discovery).matches(OFFLINE_ACCESS).count(), times, "{sso:?} {discovery}");
+        }
+    }
 }

@@ -244,6 +244,9 @@ impl World {
         let session = self.run_login(&first).await?;
         let id = text(&session["principal_id"]);
         ensure!(id.contains("/sso/vera-") && session["groups"] == json!(["staff", "support"]), "{session}");
+        // The provider has issued no refresh token.
+        let time = |key: &str| text(&session[key]).parse::<jiff::Timestamp>();
+        ensure!(time("expire_time")?.as_second() - time("create_time")?.as_second() == 3_600, "{session}");
         self.expect("whoami", 0, "operator").await?;
         self.expect("region create eu", 0, "eu").await?;
         self.expect("token ls", 5, "PERMISSION_DENIED").await?;
@@ -279,6 +282,7 @@ impl World {
         for (settings, expected) in [
             (json!({"claims": {}}), "Operator"),
             (json!({"rotate": true}), "Operator"),
+            (json!({"online": true}), "Operator"),
             (json!({"small": true, "groups": ["dba"]}), "Admin"),
             (json!({"claims": {"aud": "other"}}), "is for another audience"),
             (json!({"claims": {"aud": ["reeve", "other"]}}), "was issued to another client"),

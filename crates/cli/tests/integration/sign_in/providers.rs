@@ -60,6 +60,8 @@ impl World {
     }
 
     async fn rechecks(&self) -> Result<()> {
+        let started = Browser::new()?.get(&format!("{}/session/sso", self.web)).await?;
+        ensure!(started.location.contains("+offline_access"), "{started:?}");
         let okta = vera(json!({"like": "okta"}));
         self.expect_device_flow(okta.clone(), "Operator").await?;
         // `device_flow` sends its device code twice, and the provider reacts by revoking the grant. The registry's

@@ -28,6 +28,8 @@ use crate::sign_in::provider::{CodeFlow, Confirmed, DevicePoll, Provider, TEXT_B
 use crate::sign_in::{Error, issuer};
 
 const LINK_TTL_MS_DEFAULT: u64 = 120_000;
+/// How long a session lasts if it cannot be rechecked with the provider.
+const UNCHECKED_SESSION_MS: u64 = 3_600_000;
 
 pub(super) async fn create_link(
     ctx: &HandlerContext,
@@ -156,7 +158,11 @@ pub(super) async fn finish_browser(
     if wire.code.is_empty() {
         let error = issuer::describe(&wire.error, &wire.error_description);
         let error = if error.is_empty() { "it sent no code" } else { &error };
-        return Err(failed(&format!("the sign-in was declined at the provider ({error})")));
+        let hint = match wire.error.as_str() {
+            "invalid_scope" => "; an admin can allow the scopes there, or set sso.offline_access = false",
+            _ => "",
+        };
+        return Err(failed(&format!("the sign-in was declined at the provider ({error}){hint}")));
     }
     check_code("code", &wire.code)?;
     let confirmed = provider(ctx).await?.exchange_code(&flow, &wire.code).await?;
@@ -252,12 +258,14 @@ async fn sign_in(
     kind: Kind,
     secret_hash: Hash,
 ) -> Result<StateView, Status> {
-    let is_rechecked = ctx.node.sign_ins.sso.recheck_ms > 0;
+    let (recheck_ms, mut limits) = (ctx.node.sign_ins.sso.recheck_ms, ctx.node.sign_ins.limits);
+    let is_rechecked = recheck_ms > 0;
     if is_rechecked && confirmed.refresh_token.is_none() {
+        limits.lifetime_ms = limits.lifetime_ms.min(UNCHECKED_SESSION_MS.max(recheck_ms));
         tracing::warn!(
             principal,
-            "the identity provider issued no refresh token, so Reeve cannot recheck this session with the provider; \
-             see sso.scopes"
+            "the identity provider issued no refresh token, so this session cannot be rechecked, and ends early; \
+             let Reeve's client have refresh tokens"
         );
     }
     let aad = provider_session::aad(&session::id_of(&secret_hash));
@@ -281,7 +289,7 @@ async fn sign_in(
         role,
         kind,
         secret_hash,
-        limits: ctx.node.sign_ins.limits,
+        limits,
     });
     propose(ctx, call, command).await
 }

@@ -20,6 +20,7 @@ pub fn credential(state: &State, tenant: &Tenant, with_clients: bool) -> v1::Cre
         client_count: holders.len() as u32,
         behind_count: credential::behind(state, &tenant.id, version).count() as u32,
         clients: clients.collect(),
+        saved: state.readers.saved.contains_key(&tenant.id),
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use reeve_client::v1::watch_response::Event;
 use reeve_client::v1::{self, ErrorReason, read_level};
 use reeve_domain::ids::TenantId;
+use reeve_domain::tenant::credential::readers::SAVED_PREFIX;
 use reeve_pki::server_ca::Verify;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
@@ -36,12 +37,21 @@ pub fn sql_context(context: &str) -> String {
     format!("{context}-sql")
 }
 
-pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
+/// What a password is fetched for.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    /// One session, which starts now.
+    Session,
+    /// A URL, which the user may save.
+    Url,
+}
+
+pub(crate) async fn fetch(session: &Session, target: &Target, purpose: Purpose) -> Result<Login, Failure> {
     let sql = sql_session(session);
     if let Some(sql) = &sql {
         super::sql_identity::replace_if_expired(session, &sql.meant()?).await?;
     }
-    let login = fetch_as(session, sql.as_ref(), target).await?;
+    let login = fetch_as(session, sql.as_ref(), target, purpose).await?;
     // Certificates are normally renewed after a command ends, but psql will replace this process before then. So
     // renew the certificates of both sessions here. Skip a certificate that has already expired.
     for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
@@ -50,16 +60,21 @@ pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, F
     Ok(login)
 }
 
-async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> Result<Login, Failure> {
+async fn fetch_as(
+    session: &Session,
+    sql: Option<&Session>,
+    target: &Target,
+    purpose: Purpose,
+) -> Result<Login, Failure> {
     let Some(sql) = sql else {
-        return match read(session, target).await {
+        return match read(session, target, purpose).await {
             Err(failure) if failure.reason == Some(ErrorReason::PermissionDenied) => {
                 Err(needs_service_identity(session, target, failure).await)
             }
             other => other,
         };
     };
-    read(sql, target).await.map_err(|failure| match failure.exit {
+    read(sql, target, purpose).await.map_err(|failure| match failure.exit {
         // The `-sql` context may lack access to this tenant. Name that context in the error, because the user did not
         // choose it.
         Exit::Auth | Exit::NotFound => {
@@ -104,7 +119,7 @@ async fn resolve(session: &Session, target: &Target) -> Result<v1::Resolution, F
     }
 }
 
-async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
+async fn read(session: &Session, target: &Target, purpose: Purpose) -> Result<Login, Failure> {
     let resolution = resolve(session, target).await?;
     let Some(primary) = &resolution.write else {
         let what = format!("{} has no database server to connect to", resolution.slug);
@@ -113,7 +128,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
     };
     let servers = super::servers::primary_first(primary, &resolution).into_iter();
     let ca_file = store_ca(&resolution.server_ca_pem)?;
-    let credential = read_credential(session, &resolution.tenant_id).await?;
+    let credential = read_credential(session, &resolution.tenant_id, purpose).await?;
     Ok(Login {
         servers: servers.map(|server| (server.host.clone(), server.port)).collect(),
         database: resolution.database.clone(),
@@ -171,9 +186,17 @@ fn not_found(target: &Target) -> Failure {
 ///
 /// A password rotation waits for such a report from every client that has read the old password. This process cannot
 /// report later, because by the next rotation it will have exited or been replaced by psql.
-async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
+async fn read_credential(
+    session: &Session,
+    tenant_id: &str,
+    purpose: Purpose,
+) -> Result<v1::GetCredentialResponse, Failure> {
     let mut resolver = session.api()?.resolver();
-    let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());
+    let prefix = match purpose {
+        Purpose::Session => "cli-",
+        Purpose::Url => SAVED_PREFIX,
+    };
+    let instance = format!("{prefix}{}", uuid::Uuid::new_v4().simple());
     let request = v1::GetCredentialRequest {
         tenant_id: tenant_id.to_owned(),
         instance: instance.clone(),

@@ -17,6 +17,8 @@ const CONNECTIONS: &str = "SELECT count(*), \
     pg_is_in_recovery() FROM pg_stat_activity WHERE backend_type = 'client backend'";
 /// The reported number of connections is the minimum over this window.
 const CONNECTIONS_WINDOW: Duration = Duration::from_secs(30);
+/// After a longer pause between two samples, the sessions in between count as unknown.
+const SAMPLE_GAP_MAX: Duration = Duration::from_secs(300);
 
 /// Totals since the database's statistics were reset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub struct Database {
     pub connection_limit: u32,
     /// A transaction that has written has been open for five seconds.
     pub has_long_writer: bool,
+    /// Since when the application's login has had no unknown session. `None` if it has one now.
+    pub no_unknown_session_since: Option<Instant>,
 }
 
 /// Takes samples, and keeps the previous sample to compute rates.
@@ -66,6 +70,11 @@ impl Sampler {
                 continue;
             };
             let count = |column: &str| row.try_get::<i64, _>(column).map(unsigned);
+            let has_unknown_session: bool = row.try_get("has_unknown_session")?;
+            let before = self.before.get(&tenant).filter(|(at, _)| now - *at <= SAMPLE_GAP_MAX);
+            let since = before.and_then(|(_, before)| before.no_unknown_session_since).unwrap_or(now);
+            // A standby does not see the sessions that come to it after a failover.
+            let since = (!has_unknown_session && !is_standby).then_some(since);
             let mut database = Database {
                 oid: count("oid")?,
                 counters: Counters {
@@ -77,12 +86,14 @@ impl Sampler {
                 },
                 connection_limit: count("connection_limit")? as u32,
                 has_long_writer: row.try_get("has_long_writer")?,
+                no_unknown_session_since: since,
             };
             let load = Load {
                 connections: count("connections")? as u32,
                 lock_waits: count("lock_waits")? as u32,
                 oldest_transaction_s: count("oldest_s")?,
                 idle_transactions: count("idle_transactions")? as u32,
+                unknown_session_age_s: Some(since.map_or(0, |since| (now - since).as_secs())),
                 growth_blocked: row.try_get("growth_blocked")?,
                 ..rates(self.before.get(&tenant), now, &mut database)
             };

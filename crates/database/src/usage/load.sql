@@ -8,6 +8,7 @@ SELECT d.known_as::text AS tenant, d.oid::bigint AS oid,
     pg_stat_get_db_tuples_inserted(d.oid) + pg_stat_get_db_tuples_updated(d.oid) + pg_stat_get_db_tuples_deleted(d.oid) AS rows_written,
     coalesce(a.connections, 0) AS connections, coalesce(a.lock_waits, 0) AS lock_waits, coalesce(a.oldest_s, 0) AS oldest_s,
     coalesce(a.idle_transactions, 0) AS idle_transactions,
+    coalesce(a.has_unknown_session, false) AS has_unknown_session,
     -- 0 unless the two logins and the database agree. An adopted database keeps its own limit.
     CASE WHEN ra.rolconnlimit = rb.rolconnlimit
         AND (d.known_as <> d.datname OR d.datconnlimit = ra.rolconnlimit::bigint * 2 + 5)
@@ -28,6 +29,8 @@ LEFT JOIN (
         count(*) FILTER (WHERE starts_with(state, 'idle in transaction') AND (substr(usename, 15) IN ('_a', '_b') OR {is_old_login})
             AND coalesce(xact_start, state_change) < now() - interval '2 min' AND application_name <> 'pg_dump')
             AS idle_transactions,
+        -- These names are those of the agent's probes and of the client packages, which follow a rotation.
+        bool_or(substr(usename, 15) IN ('_a', '_b') AND application_name !~ '^(reeve-|user:)') AS has_unknown_session,
         sum(extract(epoch FROM clock_timestamp() - state_change) * 1000) FILTER (WHERE state = 'active')::float8 AS running_ms
     FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND {is_tenants}

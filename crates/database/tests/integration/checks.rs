@@ -93,6 +93,12 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     let fullest = check.fullest.unwrap();
     assert_eq!((fullest.column.as_str(), fullest.values_left), ("public.patient.id", i32::MAX as u64 - 1));
 
+    for (name, is_known) in [("user:lan", true), ("reeve-01", true), ("prisma", false)] {
+        run(&mut session, &format!("SET application_name = '{name}'")).await.unwrap();
+        let sample = Sampler::default().sample(server).await.unwrap();
+        assert_eq!(sample.databases[id].no_unknown_session_since.is_some(), is_known, "{name}");
+    }
+    run(&mut session, "RESET application_name").await.unwrap();
     let mut sample = Sampler::default().sample(server).await.unwrap();
     Sizes::default().fill(server, &mut sample).await;
     assert_eq!(sample.databases[id].connection_limit, 5);

@@ -99,6 +99,7 @@ fn sum(first: Load, next: Load) -> Load {
         lock_waits: first.lock_waits.saturating_add(next.lock_waits),
         oldest_transaction_s: first.oldest_transaction_s.max(next.oldest_transaction_s),
         idle_transactions: first.idle_transactions.saturating_add(next.idle_transactions),
+        unknown_session_age_s: first.unknown_session_age_s,
         size_bytes: first.size_bytes.or(next.size_bytes),
         size_age_s: first.size_age_s.max(next.size_age_s),
         temp_file_bytes: first

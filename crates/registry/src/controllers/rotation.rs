@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::group::usage::Reports;
 use reeve_domain::machine::operation::{Priority, SchedulingOptions};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::credential::Rotate;
@@ -38,10 +39,16 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     // Planning may read every tenant, so it runs on a low-priority thread, where it does not delay API calls. If the
     // thread cannot start, the next round tries again.
     let (seen, liveness) = (published.clone(), node.liveness.own());
+    // The reports are large, and are needed only for a password that is overdue.
+    let is_needed = counted.has_credential_aged(controllers::now(state), settings.every_ms);
+    let reports = match settings.every_ms > 0 && is_needed {
+        true => node.usage.with_reports(Reports::clone),
+        false => Reports::default(),
+    };
     let due = loops::in_background(move || {
         counted.take(&seen.state);
         let now = controllers::now(&seen.state);
-        (due(&seen.state, &counted, &liveness, now, schedule), counted)
+        (due(&seen.state, &counted, &liveness, &reports, now, schedule), counted)
     });
     let (due, counted) = due.await.unwrap_or_default();
     *census = counted;

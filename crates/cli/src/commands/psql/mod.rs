@@ -49,6 +49,6 @@ pub async fn run(args: Psql, session: &Session) -> Result<(), Failure> {
         )]
         std::process::exit(ended?);
     }
-    let login = login::fetch(session, &args.target).await?;
+    let login = login::fetch(session, &args.target, login::Purpose::Session).await?;
     Err(process::exec(&login, &args.arguments))
 }

@@ -20,6 +20,9 @@ pub struct Secret {
     pub client_count: u32,
     pub behind_count: u32,
     pub clients: Vec<Client>,
+    /// Whether the password was handed out in a URL.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub saved: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -45,6 +48,7 @@ impl Secret {
             client_count: from.client_count,
             behind_count: from.behind_count,
             clients: from.clients.into_iter().map(Client::from).collect(),
+            saved: from.saved,
         }
     }
 }
@@ -109,6 +113,7 @@ impl Show for Secrets {
                 one.operation.clone(),
                 one.tenant_id.clone(),
                 one.publish_time.clone(),
+                if one.saved { "yes" } else { "" }.to_owned(),
             ]
         };
         let head = [
@@ -121,6 +126,7 @@ impl Show for Secrets {
             col("ROTATION"),
             wide("ID"),
             wide("PUBLISHED"),
+            wide("URL"),
         ];
         let secrets = table(head, self.credentials.iter().map(row));
         let clients =
@@ -168,6 +174,7 @@ mod tests {
             age_s,
             operation: String::new(),
             client_count: 1,
+            saved: false,
             behind_count: u32::from(oldest_version < 2),
             clients: vec![Client {
                 principal: "spiffe://hospital/svc/ehr".into(),

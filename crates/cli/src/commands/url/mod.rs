@@ -19,9 +19,9 @@ const URL_HELP: &str = "Examples:
   reeve url cho-ray --read-only --reason 'nightly report' --for 2h
   export DATABASE_URL=\"$(reeve url cho-ray --format prisma)\"
 
-The URL holds the password and works until the next password rotation, manual or scheduled. It
-names a CA file next to the context file. Outside `reeve dev` you need a service identity; the
-error explains how to get one. Reading the password is audited.
+The URL holds the password and works until that is rotated. A scheduled rotation waits while the
+URL is in use. The URL names a CA file next to the context file. Outside `reeve dev` you need a
+service identity; the error explains how to get one. Reading the password is audited.
 
 With --read-only or --read-write, the URL holds a new personal login and works until that login ends.";
 
@@ -62,7 +62,7 @@ pub async fn run(args: Url, session: &Session) -> Result<(), Failure> {
             personal.login
         }
         Some(personal) => personal.login,
-        None => login::fetch(session, &args.target).await?,
+        None => login::fetch(session, &args.target, login::Purpose::Url).await?,
     };
     if is_for_prisma && login.verify == Verify::Ca {
         return Err(no_url_for_prisma());

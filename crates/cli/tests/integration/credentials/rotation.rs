@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::{Access, Fleet as Service};
 use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;
+use sqlx::{Connection, PgConnection};
 
-use super::revocation;
+use super::revocation::{self, Person};
 use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
@@ -102,6 +103,15 @@ async fn old_credentials_are_rotated_on_schedule_and_services_follow() -> Result
     let admin = Admin::of(&fleet)?;
     onboard(&fleet, "cho-ray").await?;
     onboard(&fleet, "hue").await?;
+    onboard(&fleet, "vinh").await?;
+    // A rotation that has already begun would replace the URL's password.
+    let vera = Person::enroll(&fleet, "vera")?;
+    let (url, saved) = until("a URL between two rotations", TIMEOUT, async || {
+        let (url, held) = (vera.run("url vinh")?, age(&admin, "vinh")?);
+        Ok((held["saved"] == true && held["operation"] == "").then(|| (url, held["version"].clone())))
+    })
+    .await?;
+    let application = PgConnection::connect(&url).await?;
     let service = fleet.service_client("ehr", &[]).await?;
     service.ready().await?;
     for domain in ["cho-ray.example", "hue.example"] {
@@ -116,6 +126,13 @@ async fn old_credentials_are_rotated_on_schedule_and_services_follow() -> Result
         })
         .await?;
     }
+    until("the password in the URL to be long overdue", TIMEOUT, async || {
+        let held = age(&admin, "vinh")?;
+        Ok((held["age_s"].as_u64() >= Some(30) || held["version"] != saved).then_some(()))
+    })
+    .await?;
+    ensure!(age(&admin, "vinh")?["version"] == saved, "the password of a URL in use was rotated");
+    application.close().await?;
     let operations = admin.json("op ls", 0)?;
     let rotations: Vec<&Value> =
         operations["operations"].as_array().into_iter().flatten().filter(|o| o["kind"] == "rotate").collect();

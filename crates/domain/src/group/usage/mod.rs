@@ -83,6 +83,9 @@ pub struct Load {
     pub oldest_transaction_s: u64,
     /// The services' sessions that are idle in a transaction that began over two minutes ago.
     pub idle_transactions: u32,
+    /// The time since the application's login last had a session that is not known to follow a rotation. It is at most
+    /// the time for which the agent has watched this primary. `None` if the agent is too old to look.
+    pub unknown_session_age_s: Option<u64>,
     /// Only a primary measures sizes.
     pub size_bytes: Option<u64>,
     /// The time since the size was measured, or since the database was last seen unused after that measurement.

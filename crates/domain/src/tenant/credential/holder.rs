@@ -90,7 +90,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
         }
     }
     keep(state, &order.tenant, holders);
-    readers::record(state, &order.tenant, actor);
+    readers::record(state, at, actor, order);
     Ok(Change::tenant(&order.tenant))
 }
 

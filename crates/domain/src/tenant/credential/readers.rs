@@ -13,6 +13,11 @@ use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::tenant::Tenant;
+use crate::tenant::credential::CredentialRead;
+
+/// A process whose name begins with this reads the password in order to save it, for example in a URL. Whatever uses
+/// the saved password does not follow a rotation.
+pub const SAVED_PREFIX: &str = "saved-";
 
 /// What is known about the readers of the current passwords.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +26,8 @@ pub struct Readers {
     /// When the recording began, if the cluster already had tenants at that time.
     pub since: Option<Stamp>,
     pub principals: OrdMap<TenantId, BTreeSet<String>>,
+    /// When each password was last read in order to be saved.
+    pub saved: OrdMap<TenantId, Stamp>,
     /// The tenants whose password a revoked principal may know. These passwords are rotated at once.
     pub exposed: OrdSet<TenantId>,
 }
@@ -33,6 +40,7 @@ impl Readers {
     /// Call this when a tenant's password is replaced, or the tenant is removed.
     pub(crate) fn forget(&mut self, tenant: &TenantId) {
         self.principals.remove(tenant);
+        self.saved.remove(tenant);
         self.exposed.remove(tenant);
     }
 }
@@ -42,10 +50,26 @@ pub(crate) fn begin(state: &mut State) {
     state.readers.since = (!state.tenants.is_empty()).then_some(state.clock);
 }
 
-pub(super) fn record(state: &mut State, tenant: &TenantId, principal: &str) {
-    if state.cluster.version >= RELEASE_0_5 {
-        state.readers.principals.entry(tenant.clone()).or_default().insert(principal.to_owned());
+pub(super) fn record(state: &mut State, at: Stamp, principal: &str, read: &CredentialRead) {
+    if state.cluster.version < RELEASE_0_5 {
+        return;
     }
+    state.readers.principals.entry(read.tenant.clone()).or_default().insert(principal.to_owned());
+    if read.instance.starts_with(SAVED_PREFIX) {
+        state.readers.saved.insert(read.tenant.clone(), at);
+    }
+}
+
+/// Whether a program may use a saved copy of the password. If the readers are unknown, that is assumed unless some
+/// client is known to hold the password.
+pub(crate) fn may_be_saved(state: &State, tenant: &Tenant) -> bool {
+    state.readers.saved.contains_key(&tenant.id)
+        || (has_unknown_readers(state, tenant) && !state.holders.contains_key(&tenant.id))
+}
+
+pub(super) fn has_revoked_reader(state: &State, tenant: &TenantId) -> bool {
+    let mut readers = state.readers.principals.get(tenant).into_iter().flatten();
+    readers.any(|id| state.principals.get(id).is_some_and(|known| known.revoked))
 }
 
 /// Whether the password is older than the record of its readers, or than a restore of the registry.

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::group::liveness::AgentLiveness;
+use crate::group::usage::Reports;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::{Kind, Status as End};
 use crate::machine::state::State;
 use crate::tenant::counts::TenantCounts;
+use crate::tenant::credential::readers;
 use crate::tenant::{Status, Tenant};
 
 /// How old a credential may become.
@@ -20,6 +22,11 @@ pub struct Schedule {
 
 /// How long to wait before retrying a failed rotation. An immediate retry would usually fail for the same reason.
 const AGAIN_MS: u64 = 3_600_000;
+/// A saved password counts as unused after this fraction of the rotation interval. That is 4.5 days by default, which is
+/// longer than a weekend, and shorter than the time after which the rotation is reported as overdue.
+const UNUSED_DIVISOR: u64 = 20;
+/// An agent looks at the sessions three times in this period.
+const UNUSED_MS_MIN: u64 = 15_000;
 
 /// The active tenants whose credential is older than the schedule allows, oldest first. `census` must have been
 /// computed from `state`. If `census` shows that no credential is overdue, the tenants are not scanned.
@@ -42,6 +49,7 @@ pub fn due(
     state: &State,
     census: &TenantCounts,
     liveness: &AgentLiveness,
+    reports: &Reports,
     now: Stamp,
     schedule: Schedule,
 ) -> Vec<TenantId> {
@@ -49,7 +57,9 @@ pub fn due(
     let mut wanted: Vec<&Tenant> = exposed.iter().filter_map(|id| state.tenant(id).ok()).collect();
     wanted.retain(|tenant| tenant.status == Status::Active);
     let overdue = overdue(state, census, now, schedule.every_ms).into_iter();
-    wanted.extend(overdue.filter(|tenant| !exposed.contains(&tenant.id)));
+    let unused_ms = (schedule.every_ms / UNUSED_DIVISOR).max(UNUSED_MS_MIN);
+    let waits = |tenant: &Tenant| is_saved_and_used(state, reports, tenant, now, unused_ms);
+    wanted.extend(overdue.filter(|tenant| !exposed.contains(&tenant.id) && !waits(tenant)));
     if wanted.is_empty() {
         return Vec::new();
     }
@@ -77,4 +87,16 @@ pub fn due(
         .filter(|tenant| answers(&tenant.id));
     let capacity = schedule.at_once_max.saturating_sub(at_work);
     free.take(capacity).map(|tenant| tenant.id.clone()).collect()
+}
+
+/// Whether a rotation could lock out a program that uses a saved password. Without a report of the tenant's sessions,
+/// it could. A password that a revoked principal has read is rotated even so.
+fn is_saved_and_used(state: &State, reports: &Reports, tenant: &Tenant, now: Stamp, unused_ms: u64) -> bool {
+    if !readers::may_be_saved(state, tenant) || readers::has_revoked_reader(state, &tenant.id) {
+        return false;
+    }
+    let report = state.groups.get(&tenant.placement.group).and_then(|group| reports.of(&group.primary, now));
+    let age_s = report.and_then(|report| report.databases.get(&tenant.id)?.unknown_session_age_s);
+    let is_new = state.readers.saved.get(&tenant.id).is_some_and(|at| now.millis_since(*at) < unused_ms);
+    is_new || age_s.is_none_or(|age_s| age_s.saturating_mul(1_000) < unused_ms)
 }

@@ -106,7 +106,8 @@ fn consequences(plan: &Plan) -> Vec<Kind> {
 /// The tenants whose password would be rotated now, although scheduled rotation is off.
 fn rotated(world: &TestCluster) -> Vec<TenantId> {
     let (census, liveness) = (TenantCounts::of(&world.state), world.liveness_of(&["vn-1", "eu-1"]));
-    due(&world.state, &census, &liveness, Stamp(world.now), Schedule { every_ms: 0, at_once_max: 4 })
+    let schedule = Schedule { every_ms: 0, at_once_max: 4 };
+    due(&world.state, &census, &liveness, &Default::default(), Stamp(world.now), schedule)
 }
 
 /// A cluster with three tenants, in which Ann has invited the admin Vera.
@@ -193,6 +194,17 @@ fn services_in_use_and_invited_people_are_consequences_unless_they_are_handed_ov
     assert!(revoke(&mut world, "person/ann", order("person/vera", &[])).ended.is_empty());
     revoke(&mut world, "person/ann", order("person/cam", &[]));
     assert_eq!(revoked(&world), ["person/bob", "person/cam", "person/vera", "svc/ehr", "svc/lab"]);
+}
+
+#[test]
+fn rotating_a_password_that_was_handed_out_in_a_url_is_a_consequence() {
+    let mut world = with_vera();
+    enroll(&mut world, "person/vera", Role::Service, "vera-sql");
+    read_password(&mut world, "svc/vera-sql", false);
+    world.state.readers.saved.insert(TenantId::from_random(1), Stamp(world.now));
+    let plan = revoke(&mut world, "person/ann", order("person/vera", &[]));
+    assert_eq!(consequences(&plan), [Kind::StopsServices]);
+    assert_eq!(rotated(&world), [TenantId::from_random(1)]);
 }
 
 #[test]

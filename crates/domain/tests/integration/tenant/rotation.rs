@@ -5,6 +5,7 @@ use reeve_domain::access::principal::JoinKind;
 use reeve_domain::access::role::Role;
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::group::usage::{Load, Report, Reports};
 use reeve_domain::machine::command::Answer;
 use reeve_domain::machine::operation::plan::{OperationDecision, Reason, decide_next, orders_for, plan};
 use reeve_domain::machine::operation::{Goal, Outcome, Retry, SchedulingOptions, Status, StepState};
@@ -393,6 +394,44 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
     assert_eq!(world.state.holders[&tenant()].len(), HOLDERS_PER_PRINCIPAL_MAX);
 }
 
+fn due_with(
+    world: &TestCluster,
+    liveness: &AgentLiveness,
+    reports: &Reports,
+    schedule: Schedule,
+) -> Vec<TenantId> {
+    due(&world.state, &TenantCounts::of(&world.state), liveness, reports, Stamp(world.now), schedule)
+}
+
+#[test]
+fn a_scheduled_rotation_waits_while_a_saved_password_is_used_but_not_after_a_revocation() {
+    const DAY_S: u64 = 86_400;
+    let schedule = Schedule { every_ms: 90 * DAY_S * 1_000, at_once_max: 2 };
+    let is_due = |world: &TestCluster, unknown_session_age_s: Option<u64>| {
+        let databases = [(tenant(), Load { unknown_session_age_s, ..Load::default() })].into();
+        let mut reports = Reports::default();
+        reports.insert(name("vn-1"), Report { databases, ..Report::default() }, Stamp(world.now));
+        !due_with(world, &liveness(world), &reports, schedule).is_empty()
+    };
+    let mut world = hospital();
+    read(&mut world, EHR, "p1");
+    world.now += schedule.every_ms;
+    assert!(is_due(&world, Some(0)), "no password was handed out in a URL");
+    read(&mut world, LAB, "saved-1");
+    assert!(!is_due(&world, Some(90 * DAY_S)), "the new URL may be about to be deployed");
+    world.now += 5 * DAY_S * 1_000;
+    for (age_s, expected) in
+        [(Some(0), false), (Some(3 * DAY_S), false), (None, false), (Some(5 * DAY_S), true)]
+    {
+        assert_eq!(is_due(&world, age_s), expected, "{age_s:?}");
+    }
+    world.say(Command::RevokePrincipal { principal: LAB.into() });
+    assert!(is_due(&world, Some(0)));
+    rotate(&mut world, 2, false);
+    world.report(&world.operation(2), Outcome::Done);
+    assert!(world.state.readers.is_empty(), "the new password has no readers");
+}
+
 #[test]
 fn the_schedule_rotates_the_oldest_passwords_a_few_at_a_time_and_backs_off_after_a_failure() {
     let mut world = hospital();
@@ -401,24 +440,14 @@ fn the_schedule_rotates_the_oldest_passwords_a_few_at_a_time_and_backs_off_after
         onboard(&mut world, serial, slug);
     }
     let schedule = Schedule { every_ms: 86_400_000, at_once_max: 2 };
-    let now = |world: &TestCluster| {
-        due(&world.state, &TenantCounts::of(&world.state), &liveness(world), Stamp(world.now), schedule)
-    };
+    let now = |world: &TestCluster| due_with(world, &liveness(world), &Reports::default(), schedule);
     world.now += schedule.every_ms - 3_000;
     assert_eq!(now(&world), [tenant()]);
     world.now += 3_000;
     let oldest: Vec<TenantId> = [1, 20].map(TenantId::from_random).into();
     assert_eq!(now(&world), oldest);
-    assert!(
-        due(
-            &world.state,
-            &TenantCounts::of(&world.state),
-            &liveness(&world),
-            Stamp(world.now),
-            Schedule { every_ms: 0, ..schedule }
-        )
-        .is_empty()
-    );
+    let off = Schedule { every_ms: 0, ..schedule };
+    assert!(due_with(&world, &liveness(&world), &Reports::default(), off).is_empty());
 
     rotate(&mut world, 2, false);
     assert_eq!(now(&world), [TenantId::from_random(20)], "one rotation is already running");
@@ -434,7 +463,7 @@ fn the_schedule_rotates_the_oldest_passwords_a_few_at_a_time_and_backs_off_after
     world.report(&world.operation(3), Outcome::Done);
     assert_eq!(now(&world), others, "a manual rotation resets the age");
     let nobody = AgentLiveness::default();
-    let silent = due(&world.state, &TenantCounts::of(&world.state), &nobody, Stamp(world.now), schedule);
+    let silent = due_with(&world, &nobody, &Reports::default(), schedule);
     assert!(silent.is_empty(), "no rotation may be due while the agent is silent");
 }
 

@@ -87,6 +87,7 @@ impl Access {
             AccessKind::Person | AccessKind::Service | AccessKind::ApiToken => {
                 short_id(&self.principal).to_owned()
             }
+            AccessKind::Password => format!("the password of {}", self.id),
             kind => format!("{} {}", kind.as_str().replace('_', " "), self.id),
         }
     }
@@ -132,11 +133,15 @@ impl Plan {
             let names = some_names(self.ended.iter().filter(|one| is_wanted(one)).map(Access::label));
             Some(names).filter(|names| !names.is_empty())
         };
-        let services = names(|one| one.is_in_use)
+        let services = names(|one| one.is_in_use && one.kind != AccessKind::Password)
             .map(|names| Kind::StopsServices.because(format!("these are in use, and stop working: {names}")));
+        let urls = names(|one| one.is_in_use && one.kind == AccessKind::Password).map(|names| {
+            Kind::StopsServices
+                .because(format!("a program that uses a saved URL with one of these stops: {names}"))
+        });
         let people = names(|one| one.kind == AccessKind::Person)
             .map(|names| Kind::RevokesPeople.because(format!("these people lose their access too: {names}")));
-        services.into_iter().chain(people).collect()
+        services.into_iter().chain(urls).chain(people).collect()
     }
 
     /// What ends, in one line of bounded length.
@@ -189,7 +194,8 @@ impl Plan {
                 true => tenant.id.to_string(),
                 false => tenant.slug.to_string(),
             };
-            self.ended.push(Access::new(AccessKind::Password, name, Role::Service, None));
+            let access = Access::new(AccessKind::Password, name, Role::Service, None);
+            self.ended.push(Access { is_in_use: readers::may_be_saved(state, tenant), ..access });
         }
     }
 }

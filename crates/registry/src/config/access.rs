@@ -14,7 +14,7 @@ use super::Error;
 pub struct Access {
     /// How long a person's certificate stays valid after their last command, 1 hour to 365 days.
     pub person_idle_ms: u64,
-    /// The lifetime of agents' and services' certificates, 30 s to 7 days. A lifetime below 6 hours is meant for
+    /// The lifetime of agents' and services' certificates, 30 s to 14 days. A lifetime below 6 hours is meant for
     /// tests, because such certificates are renewed continually.
     pub certificate_lifetime_ms: u64,
     /// The lifetime of the next issuing CA, 20 s to 5 years. The registry renews the CA halfway through its lifetime.
@@ -30,7 +30,7 @@ pub struct Access {
 }
 
 const PERSON_IDLE_MS: RangeInclusive<u64> = 3_600_000..=365 * 86_400_000;
-const CERTIFICATE_LIFETIME_MS: RangeInclusive<u64> = 30_000..=7 * 86_400_000;
+const CERTIFICATE_LIFETIME_MS: RangeInclusive<u64> = 30_000..=14 * 86_400_000;
 const ISSUING_CA_LIFETIME_MS: RangeInclusive<u64> = 20_000..=5 * 365 * 86_400_000;
 const CA_CHECK_INTERVAL_MS: RangeInclusive<u64> = 200..=600_000;
 const SESSION_MS: RangeInclusive<u64> = 60_000..=7 * 86_400_000;
@@ -61,7 +61,7 @@ impl Access {
         if !CERTIFICATE_LIFETIME_MS.contains(&self.certificate_lifetime_ms) {
             return Err(Error::field(
                 "access.certificate_lifetime_ms",
-                "must be between 30 seconds and 7 days",
+                "must be between 30 seconds and 14 days",
             ));
         }
         if !ISSUING_CA_LIFETIME_MS.contains(&self.issuing_ca_lifetime_ms) {

@@ -50,6 +50,13 @@ fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Resul
     }
     ensure!(user.ok("psql cho-ray -- -XAtc select(6*7)")? == "42");
     ensure!(user.ok("console --no-browser")?.starts_with(&format!("https://127.0.0.1:{}/", base + 2)));
+    // Half of a certificate's lifetime, which is what a renewal leaves, must outlast a weekend without power.
+    let eight_days = (8 * 86_400).to_string();
+    for file in ["agent.crt", "pg.crt"] {
+        let file = home.join("agent/agent/identity").join(file);
+        run(Command::new("openssl").args(["x509", "-noout", "-checkend", &eight_days, "-in"]).arg(&file))
+            .with_context(|| format!("{} expires too soon", file.display()))?;
+    }
     back_up_and_restore(|words| user.json(words))?;
 
     let before = postmaster(&home.join("agent/postgres"))?;

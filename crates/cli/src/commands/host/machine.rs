@@ -46,6 +46,9 @@ const TOKEN_TTL: Duration = Duration::from_secs(600);
 /// until the node has created the cluster.
 const STARTING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
+/// A power cut stops everything on a single machine, so nothing can renew a certificate meanwhile. With this lifetime,
+/// the agent's and the services' certificates always have three and a half days left, like the node's own.
+const CERTIFICATE_LIFETIME_MS: i64 = 10 * 86_400_000;
 
 // The flag for an external server conflicts with the clap ids `allow` and `port` (see `ExternalArgs`). The id `port`
 // must therefore mean PostgreSQL's port. So the field `port` holds `--postgres-port`, and `base_port` holds `--port`.
@@ -314,6 +317,8 @@ impl Machine {
         let mut settings = toml! {
             cluster = cluster
             node_id = id
+            [access]
+            certificate_lifetime_ms = CERTIFICATE_LIFETIME_MS
             [web]
             listen = console
         };

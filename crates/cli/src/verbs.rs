@@ -220,7 +220,7 @@ pub const VERBS: &[Verb] = &[
     verb("secret rotate", Changes, ITEM),
     verb("secret age", Reads, LIST).columns(),
     verb("key ls", Reads, NAMED_LIST).aliases(&["list"]),
-    verb("key rotate", Changes, ITEM),
+    verb("key rotate", Changes, ITEM).accepts(&[Kind::NoPitr]),
     verb("key retire", Destroys, ITEM),
     verb("key schedule", Changes, ITEM),
     verb("key cancel", Changes, ITEM),

@@ -153,7 +153,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     };
     app.expect(&format!("key recovery --root-key {first} --out {recovery}"), 0, &[])?;
     replace_provider("5a")?;
-    app.expect("key rotate --wal", 0, &[])?;
+    app.expect("key rotate --wal --allow-no-pitr", 0, &[])?;
     for key in keys.iter().filter(|key| key["kind"] == "root") {
         app.expect(&format!("key retire {}", key["id"].as_str().context("no id")?), 0, &[])?;
     }

@@ -36,7 +36,7 @@ async fn nothing_is_written_to_the_mount_point_of_an_unmounted_store() -> Result
     let store = Unmounted::begin(&fleet, "second")?;
     let backup = app.start_backup("hue").await?;
     app.undone(backup, "BACKUP_STORE", "none of its WAL archives").await?;
-    app.expect("key rotate --wal --no-wait", 0, &[])?;
+    app.expect("key rotate --wal --no-wait --allow-no-pitr", 0, &[])?;
     shows("key ls", "none of its WAL archives").await?;
     store.end()?;
     app.back_up("hue").await?;

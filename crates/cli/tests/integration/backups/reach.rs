@@ -109,7 +109,7 @@ async fn the_restore_window_survives_lost_archiver_files_and_a_key_rotation() ->
     }
 
     let (time, digest) = moment(&app).await?;
-    app.expect("key rotate --wal", 0, &[])?;
+    app.expect("key rotate --wal --allow-no-pitr", 0, &[])?;
     let window = until("the second archive", TIMEOUT, async || {
         let window = app.open_window("hue").await?;
         Ok((window.ranges.len() == 2).then_some(window))

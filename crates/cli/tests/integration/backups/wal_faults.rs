@@ -216,7 +216,8 @@ async fn unmounting_the_store_during_writes_or_a_wal_key_rotation_leaves_no_gap(
     switch_wal(&app).await?;
     alert(&app, "WalArchiveStalled").await?;
     app.admit("hue", 1).await?;
-    app.expect("key rotate --wal --no-wait", 0, &[])?;
+    app.expect("key rotate --wal --dry-run", 0, &["needs --allow-no-pitr"])?;
+    app.expect("key rotate --wal --no-wait --allow-no-pitr", 0, &[])?;
     store.end()?;
     let has_switched = async || Ok((fs::read_dir(&archives)?.count() == 2).then_some(()));
     until("a new archive", TIMEOUT, has_switched).await?;

@@ -17,6 +17,7 @@ pub(crate) use self::later::adopt_later;
 use super::restore::{Restore, Source};
 use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
 use crate::cluster::version;
+use crate::consequence::{self, Consequence, some_names};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::group::replication::Cause;
@@ -275,6 +276,17 @@ pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool 
 /// The archive that a group writes, once its primary has reported on that archive.
 pub fn written<'a>(state: &'a State, group: &Group) -> Option<&'a Archive> {
     of(state, &group.name).last().filter(|archive| is_written(state, group, &archive.at))
+}
+
+/// The consequence of beginning a new archive for every group. A group without tenants loses nothing.
+pub fn gap_at_new_archives(state: &State) -> Option<Consequence> {
+    let groups = state.groups.values().filter(|group| state.databases_in(&group.name) > 0);
+    let names = some_names(groups.filter(|group| written(state, group).is_some()).map(|group| &group.name));
+    (!names.is_empty()).then(|| {
+        consequence::Kind::NoPitr.because(format!(
+            "no time between the switch and the end of a new base backup can be restored in {names}"
+        ))
+    })
 }
 
 /// Whether an agent has an open step that reads an archive.

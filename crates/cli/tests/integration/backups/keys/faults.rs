@@ -99,7 +99,7 @@ async fn a_cluster_switches_to_vault_and_survives_a_vault_outage() -> Result<()>
     }
 
     let audit = vault.audit()?;
-    app.expect("key rotate --root --wal", 0, &[])?;
+    app.expect("key rotate --root --wal --allow-no-pitr", 0, &[])?;
     let calls = transit_calls(&audit)?;
     ensure!(calls == 2 + 3, "{calls} calls; expected two to make the ring, and one for each node");
     app.expect(&format!("key export --out {ring}"), 0, &[])?;
@@ -167,7 +167,7 @@ async fn the_recovery_key_restores_a_cluster_after_its_node_and_kms_are_lost() -
     );
     app.expect(&change, 0, &["AWS KMS key"])?;
     app.expect(&format!("key export --out {ring}"), 0, &[])?;
-    app.expect("key rotate --root --wal --backups", 0, &[])?;
+    app.expect("key rotate --root --wal --backups --allow-no-pitr", 0, &[])?;
     let archives = wait_for_archives(&app, 2).await?;
     app.onboard("vn", &["late"]).await?;
     let late = app.admin.json("tenant get late", 0)?["id"].as_str().context("no id")?.to_owned();

@@ -37,7 +37,7 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
     app.expect(&format!("key retire {first}"), 4, &["WAL archive vn-1.", "the file provider"])?;
     app.expect("key retire root/none", 2, &["names no key"])?;
     let middle_snapshot = save_snapshot(&app, "middle")?;
-    app.expect("key rotate --root --wal --backups", 0, &[])?;
+    app.expect("key rotate --root --wal --backups --allow-no-pitr", 0, &[])?;
     app.expect(&format!("key retire {middle}"), 0, &["retired"])?;
     let new = app.back_up("hue").await?;
     let archives = wait_for_archives(&app, 2).await?;

@@ -11,8 +11,10 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use reeve_convert as convert;
 use reeve_convert::key::{provider_subject, recovery_subject};
 use reeve_convert::{BadField, time};
+use reeve_domain::backup::wal_archive;
 use reeve_domain::cluster::keys::{self, Auth, Kind, Order, Provider, ProviderKind, Purpose, needs};
 use reeve_domain::cluster::version;
+use reeve_domain::consequence::Consequence;
 use reeve_domain::machine::request::Key;
 use reeve_domain::{Command, Refusal, State};
 use reeve_keys::{Edit, Error, KeyProvider, KeyRing, RecoveryKey};
@@ -42,6 +44,7 @@ struct Common {
     key: Key,
     reason: String,
     validate_only: bool,
+    consequence: Option<Consequence>,
 }
 
 #[tonic::async_trait]
@@ -84,6 +87,8 @@ impl KeyService for KeyHandler {
             return Err(error::field("root", "is required unless wal or backups is set"));
         }
         let state = self.read(&call).await?;
+        let consequence = wal_archive::gap_at_new_archives(&state).filter(|_| wire.wal);
+        let common = Common { consequence, ..common };
         let generation = self.stage(&call, common, &state, Purpose::Rotate, edit).await?;
         Ok(Response::new(v1::RotateKeyResponse { generation }))
     }
@@ -198,7 +203,7 @@ impl KeyService for KeyHandler {
 
 impl Common {
     fn new(key: Key, reason: String, validate_only: bool) -> Result<Common, BadField> {
-        Ok(Common { key, reason: parse::reason(reason)?, validate_only })
+        Ok(Common { key, reason: parse::reason(reason)?, validate_only, consequence: None })
     }
 }
 
@@ -247,6 +252,7 @@ impl KeyHandler {
     async fn propose(&self, call: &AdmittedCall, common: Common, order: Order) -> Result<StateView, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::Keys(order)).once(common.key).because(common.reason);
+        let intent = intent.with_consequences(common.consequence);
         let outcome = self.ctx.propose_or_dry_run(call, permit, intent, common.validate_only);
         Ok(outcome.await?.state)
     }

@@ -104,7 +104,9 @@ async fn token(provider: &Provider) -> Result<Token, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let token = std::env::var("VAULT_TOKEN").ok().filter(|token| !token.is_empty());
             let missing = || format!("{path:?} does not exist, and VAULT_TOKEN is not set");
-            return token.map(given).ok_or_else(missing);
+            let token = token.ok_or_else(missing)?;
+            check_address(&provider.address, &std::env::var("VAULT_ADDR").unwrap_or_default())?;
+            return Ok(given(token));
         }
         Err(error) => return Err(format!("cannot read {path}: {error}")),
     };
@@ -115,6 +117,17 @@ async fn token(provider: &Provider) -> Result<Token, String> {
         Auth::Token | Auth::InstanceRole => return Ok(given(secret.to_owned())),
     };
     Ok(Token { text: Zeroizing::new(log_in(provider, method, &body).await?), is_from_login: true })
+}
+
+/// Refuses to send `VAULT_TOKEN` to any Vault but the user's own. The ring's address may come from a backup store, where
+/// someone else could have changed it.
+fn check_address(of_ring: &str, of_user: &str) -> Result<(), String> {
+    match of_ring.trim_end_matches('/') == of_user.trim_end_matches('/') {
+        true => Ok(()),
+        false => Err(format!(
+            "VAULT_TOKEN is sent only to VAULT_ADDR; set that to {of_ring:?} if it is your Vault"
+        )),
+    }
 }
 
 async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<String, String> {
@@ -188,4 +201,16 @@ fn accepted(path: &str, reply: Reply) -> Result<Value, String> {
     }
     let why = field(&reply.body, "/errors/0").unwrap_or_default();
     Err(one_line(&format!("{path} was refused with status {}: {why}", reply.status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_token_goes_only_to_the_users_vault() {
+        let own = "https://vault.example:8200";
+        assert!(check_address(own, "https://vault.example:8200/").is_ok());
+        assert!(check_address("https://other.example:8200", own).is_err() && check_address(own, "").is_err());
+    }
 }

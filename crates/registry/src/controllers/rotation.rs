@@ -1,7 +1,8 @@
-//! Starts scheduled credential rotations, a few at a time, on the leader only.
+//! Starts the credential rotations that the schedule or a revocation calls for, a few at a time, on the leader only.
 
 use std::time::Duration;
 
+use reeve_domain::group::usage::Reports;
 use reeve_domain::machine::operation::{Priority, SchedulingOptions};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::credential::Rotate;
@@ -20,9 +21,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, settings: Rotation, stop: CancellationToken) {
     node.metrics.rotation_every_seconds.set((settings.every_ms / 1_000) as i64);
-    if settings.every_ms == 0 {
-        return loops::turn_off();
-    }
     let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut census = TenantCounts::default();
     while let Some(role) = rounds.next().await {
@@ -41,10 +39,16 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     // Planning may read every tenant, so it runs on a low-priority thread, where it does not delay API calls. If the
     // thread cannot start, the next round tries again.
     let (seen, liveness) = (published.clone(), node.liveness.own());
+    // The reports are large, and are needed only for a password that is overdue.
+    let is_needed = counted.has_credential_aged(controllers::now(state), settings.every_ms);
+    let reports = match settings.every_ms > 0 && is_needed {
+        true => node.usage.with_reports(Reports::clone),
+        false => Reports::default(),
+    };
     let due = loops::in_background(move || {
         counted.take(&seen.state);
         let now = controllers::now(&seen.state);
-        (due(&seen.state, &counted, &liveness, now, schedule), counted)
+        (due(&seen.state, &counted, &liveness, &reports, now, schedule), counted)
     });
     let (due, counted) = due.await.unwrap_or_default();
     *census = counted;

@@ -78,7 +78,12 @@ pub const VERBS: &[Verb] = &[
     verb("tenant erasure", Reads, ITEM),
     verb("tenant move", Changes, ITEM).reason().accepts(MOVING),
     verb("tenant switch", Changes, ITEM).reason(),
-    verb("tenant move-back", Destroys, ITEM).reason().accepts(&[Kind::DataLoss, Kind::Offline, Kind::NoPitr, Kind::OlderSchema]),
+    verb("tenant move-back", Destroys, ITEM).reason().accepts(&[
+        Kind::DataLoss,
+        Kind::Offline,
+        Kind::NoPitr,
+        Kind::OlderSchema,
+    ]),
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM).accepts(&[Kind::BackupLoss, Kind::AuditLoss]),
     verb("tenant export", Changes, ITEM).reason(),

@@ -35,8 +35,9 @@ pub use layout::Layout;
 pub use migration::{Kind, Migration};
 pub use setup::{Grants, Setup, WithoutPolicies};
 pub use sql::{
-    Action, Container, Extension, Harm, Interruption, Mapped, Removal, RoleNote, RoutineGrants, STATISTICS, Script,
-    Statement, Unit, Warning, lexer, lint, map_roles, redact, split, syntax_errors, without_internal_options,
+    Action, Container, Extension, Harm, Interruption, Mapped, Removal, RoleNote, RoutineGrants, STATISTICS,
+    Script, Statement, Unit, Warning, lexer, lint, map_roles, redact, split, syntax_errors,
+    without_internal_options,
 };
 
 /// Limits on the contents of one folder, including its down scripts and seeds.

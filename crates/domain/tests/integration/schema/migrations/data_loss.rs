@@ -34,7 +34,12 @@ fn starting() -> Order {
 }
 
 fn managing(action: Action) -> Order {
-    Order::ManageRollout(Manage { rollout: "ehr".into(), action, accept_data_loss: false, reason: String::new() })
+    Order::ManageRollout(Manage {
+        rollout: "ehr".into(),
+        action,
+        accept_data_loss: false,
+        reason: String::new(),
+    })
 }
 
 fn accepting(mut order: Order) -> Command {

@@ -82,7 +82,12 @@ pub fn start(world: &mut TestCluster, order: Start) -> Applied {
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action, accept_data_loss: false, reason: String::new() })))
+    world.say(Command::Migration(Order::ManageRollout(Manage {
+        rollout,
+        action,
+        accept_data_loss: false,
+        reason: String::new(),
+    })))
 }
 
 pub fn latest(world: &TestCluster) -> &Rollout {

@@ -40,7 +40,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         accept_data_loss: false,
         reason: String::new(),
     };
-    let pause = Manage { rollout: "ehr".into(), action: Action::Pause, reason: "slow queries".into(), accept_data_loss: false };
+    let pause = Manage {
+        rollout: "ehr".into(),
+        action: Action::Pause,
+        reason: "slow queries".into(),
+        accept_data_loss: false,
+    };
     let advance = Advance { rollout: start.id.clone(), next: Move::Migrate { tenant, operation } };
     let watching = Start { max_errors: Some(5), ..one_wave() };
     let next = Move::ErrorsChecked { wave: 1, problem: Some("new errors".to_owned()) };

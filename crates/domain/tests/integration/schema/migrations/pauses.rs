@@ -17,7 +17,12 @@ fn a_pause_names_the_failed_tenant_and_keeps_its_cause() {
     let shown = latest(&world).why_with_slugs(&world.state);
     assert!(shown.starts_with("the canary failed; tenant clinic-5: "), "{shown}");
 
-    let pause = Manage { rollout: "ehr".into(), action: Action::Pause, reason: "until Monday".into(), accept_data_loss: false };
+    let pause = Manage {
+        rollout: "ehr".into(),
+        action: Action::Pause,
+        reason: "until Monday".into(),
+        accept_data_loss: false,
+    };
     world.say(Command::Migration(Order::ManageRollout(pause))).outcome.unwrap();
     manage(&mut world, Action::Pause).outcome.unwrap();
     let why = latest(&world).why(&world.state);

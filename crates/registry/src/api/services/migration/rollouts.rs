@@ -142,7 +142,12 @@ pub(super) async fn manage(
     };
     let keeps_reason = action == Action::Pause && ctx.state().cluster.version >= RELEASE_0_5;
     let reason = if keeps_reason { call.reason.clone() } else { String::new() };
-    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action, reason, accept_data_loss: false });
+    let order = Order::ManageRollout(rollout::Manage {
+        rollout: wire.rollout,
+        action,
+        reason,
+        accept_data_loss: false,
+    });
     propose(ctx, call, order, key, wire.validate_only).await
 }
 

@@ -179,6 +179,11 @@ async fn unlogged_rows(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(review.is_null(), "an empty table has a consequence: {review}");
 
     sql("INSERT INTO public.intake SELECT generate_series(1, 100)").await?;
+    // On a loaded machine, the agent's next scan can come later than a command waits for it.
+    until("the scan to find the rows", TIMEOUT, async || {
+        expect(admin, "group switchover vn-1 --dry-run", 0, &["unlogged tables of cho-ray"]).map(Some)
+    })
+    .await?;
     for command in ["group switchover vn-1", "group failover vn-1"] {
         expect(admin, command, 4, &["unlogged tables of cho-ray", "--discard-unlogged-rows"])?;
     }

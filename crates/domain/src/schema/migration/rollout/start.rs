@@ -168,7 +168,7 @@ fn add_named_copies(state: &State, rollout: &mut Rollout, canary: &Canary) {
     for copy in copies.filter_map(|id| state.tenants.get(id)) {
         if copy.schema.channel == rollout.channel && rollout.selection.holds(state, copy) {
             let from = versions::highest(state, copy);
-            rollout.members.insert(copy.id.clone(), Member { wave: 0, from });
+            rollout.members.insert(copy.id.clone(), Member { wave: 0, from, has_traffic: false });
         }
     }
 }

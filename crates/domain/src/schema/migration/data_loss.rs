@@ -18,6 +18,8 @@ use crate::values::{Name, Slug};
 
 /// The reason code of a migration that stopped because it would drop values.
 pub const DATA_LOSS: &str = "DATA_LOSS";
+/// The capability of an agent whose migrations stop before they drop values.
+pub const CAPABILITY: &str = "protect_values";
 
 /// The migrations that an order would start or continue.
 pub struct Plan {
@@ -94,6 +96,14 @@ impl Plan {
         self.tenants.iter().flat_map(|one| &one.versions).copied().collect()
     }
 
+    /// Whether the tenant's migration will look for values itself, whichever member of its group runs it.
+    pub fn is_protected(&self, tenant: &Pending) -> bool {
+        let Some(group) = self.state.groups.get(&tenant.group) else {
+            return false;
+        };
+        is_enforced(&self.state) && group.members.iter().all(|member| member.facts.steps.contains(CAPABILITY))
+    }
+
     /// The consequence of running down scripts. It does not depend on the tenants' values, because a down script has
     /// not been tried, and often deletes rows in ways that cannot be checked.
     pub fn going_back(&self, drops: &[String]) -> Consequence {
@@ -120,6 +130,12 @@ pub fn of_unchecked(tenants: &[&Pending], objects: &BTreeSet<String>) -> Option<
         counted(tenants)
     );
     (!tenants.is_empty()).then(|| Kind::DataLoss.because(text))
+}
+
+/// What a dry run says about unchecked tenants whose migrations will look for values themselves.
+pub fn of_checked_later(tenants: &[&Pending], objects: &BTreeSet<String>) -> Option<Consequence> {
+    let later = "; their migrations can start without an acceptance, and then stop if they find values";
+    of_unchecked(tenants, objects).map(|found| Kind::DataLoss.because(found.description + later))
 }
 
 fn counted(tenants: &[&Pending]) -> String {

@@ -1,17 +1,18 @@
 //! Tests which migrations may drop values, and what happens to a rollout when one may not.
 
 use reeve_domain::cluster::version::RELEASE_0_4;
+use reeve_domain::group::ReportMember;
 use reeve_domain::machine::operation::{Outcome, Report, StepResult};
 use reeve_domain::schema::Push;
 use reeve_domain::schema::migration::Order;
-use reeve_domain::schema::migration::data_loss::{DATA_LOSS, Plan};
+use reeve_domain::schema::migration::data_loss::{CAPABILITY, DATA_LOSS, Plan};
 use reeve_domain::schema::migration::migrate::{Changed, Migrate};
 use reeve_domain::schema::migration::rollout::{Action, Budget, Manage, Start, Status};
 use reeve_domain::{Command, TenantId};
 
 use super::fixture::*;
-use crate::fixture::TestCluster;
 use crate::fixture::schema::{file, push_of};
+use crate::fixture::{TestCluster, name};
 
 const RESUME: Action = Action::Resume { skip_failed: false, max_failures: None };
 
@@ -54,6 +55,23 @@ fn planned(world: &TestCluster, order: &Order) -> Option<(usize, Vec<u32>)> {
 
 fn is_protected(world: &TestCluster, tenant: &TenantId) -> bool {
     Migrate::of(world.state.holder(tenant).unwrap()).unwrap().protects_values(&world.state)
+}
+
+#[test]
+fn only_a_current_agent_in_a_current_cluster_checks_a_tenant_later() {
+    let protected_groups = |world: &TestCluster| {
+        let plan = Plan::of(&world.state, &starting()).unwrap();
+        let protected = plan.tenants.iter().filter(|one| plan.is_protected(one));
+        protected.map(|one| one.group.to_string()).collect::<std::collections::BTreeSet<_>>()
+    };
+    let mut world = cluster();
+    assert!(protected_groups(&world).is_empty());
+    let mut facts = world.state.groups[&name("vn-1")].members[0].facts.clone();
+    facts.steps.insert(CAPABILITY.to_owned());
+    world.say(Command::ReportMember(ReportMember { agent: name("vn-1"), facts })).outcome.unwrap();
+    assert_eq!(Vec::from_iter(protected_groups(&world)), ["vn-1"]);
+    world.state.cluster.version = RELEASE_0_4;
+    assert!(protected_groups(&world).is_empty());
 }
 
 #[test]

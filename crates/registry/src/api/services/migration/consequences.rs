@@ -59,12 +59,12 @@ pub(super) async fn intent(
         Risk::GoingBack(consequence) => vec![consequence],
         // No answer could change the result of a call that accepts the loss.
         Risk::Drops(plan, statements) if !is_enforced || (is_accepted && !validate_only) => {
-            describe(&plan, &statements, &[])
+            describe(&plan, &statements, &[], true)
         }
         Risk::Drops(..) if !ctx.node.consensus.is_leader() => return Ok(None),
         Risk::Drops(plan, statements) => {
             let answers = ask(ctx, call, &plan, &statements).await;
-            describe(&plan, &statements, &answers)
+            describe(&plan, &statements, &answers, validate_only)
         }
     };
     if is_enforced && is_accepted {
@@ -164,12 +164,20 @@ fn questions(plan: &Plan, statements: &Statements) -> Vec<(Name, v1::DataLossQue
     all
 }
 
-fn describe(plan: &Plan, statements: &Statements, answers: &[v1::DataLossAnswer]) -> Vec<Consequence> {
+/// An unchecked tenant whose migration will check it is no reason for a refusal, so only `lists_all` includes it.
+fn describe(
+    plan: &Plan,
+    statements: &Statements,
+    answers: &[v1::DataLossAnswer],
+    lists_all: bool,
+) -> Vec<Consequence> {
+    let mut later: Vec<&Pending> = Vec::new();
     let (mut with_values, mut unchecked): (Vec<&Pending>, Vec<&Pending>) = (Vec::new(), Vec::new());
     for one in &plan.tenants {
         match answers.iter().find_map(|answer| answer.has_values.get(one.tenant.as_str())) {
             Some(true) => with_values.push(one),
             Some(false) => {}
+            None if plan.is_protected(one) => later.extend(lists_all.then_some(one)),
             None => unchecked.push(one),
         }
     }
@@ -177,8 +185,12 @@ fn describe(plan: &Plan, statements: &Statements, answers: &[v1::DataLossAnswer]
         answers.iter().flat_map(|answer| &answer.objects).map(|one| shown(one)).collect();
     let removals = statements.values().flatten().flat_map(|sql| Removal::of(sql));
     let dropped: BTreeSet<String> = removals.map(|removal| shown(&removal.to_string())).collect();
-    let both = [data_loss::of_values(&with_values, &found), data_loss::of_unchecked(&unchecked, &dropped)];
-    both.into_iter().flatten().collect()
+    let all = [
+        data_loss::of_values(&with_values, &found),
+        data_loss::of_unchecked(&unchecked, &dropped),
+        data_loss::of_checked_later(&later, &dropped),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 fn shown(object: &str) -> String {

@@ -40,15 +40,30 @@ enum Risk {
 /// The statements that remove values, by version.
 type Statements = BTreeMap<u32, Vec<String>>;
 
-/// The intent of an order that may start migrations, with its consequences. `None` if the agents have to be asked and
-/// this node is not the leader. The call must then be forwarded.
-pub(super) async fn intent(
+/// The consequences of an order.
+pub(super) struct Found {
+    consequences: Vec<Consequence>,
+    /// Whether the order is to record that the caller accepts a loss.
+    records_acceptance: bool,
+}
+
+impl Found {
+    pub(super) fn intent(self, mut order: Order, key: Key) -> Intent {
+        if self.records_acceptance {
+            order.accept_data_loss();
+        }
+        super::intent(order, key).with_consequences(self.consequences)
+    }
+}
+
+/// Finds the consequences of an order that may start migrations. `None` if the agents have to be asked and this node
+/// is not the leader. The call must then be forwarded.
+pub(super) async fn find(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    mut order: Order,
-    key: Key,
+    order: &Order,
     validate_only: bool,
-) -> Result<Option<Intent>, Status> {
+) -> Result<Option<Found>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
     let planned = order.clone();
@@ -67,10 +82,7 @@ pub(super) async fn intent(
             describe(&plan, &statements, &answers, validate_only)
         }
     };
-    if is_enforced && is_accepted {
-        order.accept_data_loss();
-    }
-    Ok(Some(super::intent(order, key).with_consequences(found)))
+    Ok(Some(Found { consequences: found, records_acceptance: is_enforced && is_accepted }))
 }
 
 fn risk(state: &State, order: &Order) -> Risk {

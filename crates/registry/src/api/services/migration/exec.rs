@@ -10,7 +10,7 @@ use reeve_domain::tenant::Create;
 use reeve_proto::v1;
 use tonic::Status;
 
-use super::{intent, rollouts, watch};
+use super::{intent, rollouts};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::parse;
@@ -93,17 +93,15 @@ pub(super) async fn start(
         locks: wire.locks,
         ..Default::default()
     };
-    let order = rollouts::parse_start(ctx, call, &start).await?;
-    let Some(start) = watch::add(ctx, call, order, start.soak.is_some()).await? else {
-        return Ok(None);
-    };
+    let has_soak = start.soak.is_some();
+    let start = rollouts::parse_start(ctx, call, &start).await?;
     let order = Order::ExecRollout(Box::new(rollout::Exec {
         start,
         template: template.or(placeholder),
         jobs,
         skip_failed: wire.skip_failed,
     }));
-    rollouts::propose(ctx, call, order, key, wire.validate_only).await
+    rollouts::propose(ctx, call, order, has_soak, key, wire.validate_only).await
 }
 
 /// Checks that the name of a version or extension needs no quoting in a shell. These names appear in the commands that

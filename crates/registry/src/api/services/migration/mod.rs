@@ -46,10 +46,10 @@ impl MigrationService for MigrationHandler {
             turn: scheduling,
             accept_data_loss: false,
         });
-        let Some(intent) = consequences::intent(&self.ctx, &call, order, key, wire.validate_only).await?
-        else {
+        let Some(found) = consequences::find(&self.ctx, &call, &order, wire.validate_only).await? else {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         };
+        let intent = found.intent(order, key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use futures::future::try_join;
 use reeve_convert::{self as convert, BadField, migration};
 use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::group::liveness::AgentLiveness;
@@ -45,11 +46,8 @@ pub(super) async fn start(
 ) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
     let order = parse_start(ctx, call, &wire).await?;
-    let Some(order) = watch::add(ctx, call, order, wire.soak.is_some()).await? else {
-        return Ok(None);
-    };
     let order = Order::StartRollout(Box::new(order));
-    propose(ctx, call, order, key, wire.validate_only).await
+    propose(ctx, call, order, wire.soak.is_some(), key, wire.validate_only).await
 }
 
 pub(super) async fn parse_start(
@@ -148,7 +146,7 @@ pub(super) async fn manage(
         reason,
         accept_data_loss: false,
     });
-    propose(ctx, call, order, key, wire.validate_only).await
+    propose(ctx, call, order, false, key, wire.validate_only).await
 }
 
 /// Returns `None` if the call must be forwarded to the leader.
@@ -156,13 +154,18 @@ pub(super) async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     order: Order,
+    has_soak: bool,
     key: Key,
     validate_only: bool,
 ) -> Result<Option<v1::Rollout>, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let Some(intent) = consequences::intent(ctx, call, order, key, validate_only).await? else {
+    // Both may wait for agents. One after the other, they would not fit into the timeout of a forwarded call.
+    let watched = watch::add(ctx, call, order.clone(), has_soak);
+    let found = consequences::find(ctx, call, &order, validate_only);
+    let (Some(order), Some(found)) = try_join(watched, found).await? else {
         return Ok(None);
     };
+    let intent = found.intent(order, key);
     let answered = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
     let Answer::Rollout(id) = &answered.answer else {
         return Err(status::odd_answer("a rollout"));

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use reeve_domain::schema::migration::rollout::Start;
+use reeve_domain::schema::migration::Order;
 use tonic::Status;
 
 use super::rollouts::WATCH_MAX;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
-use crate::{controllers, policy};
+use crate::controllers;
 
 /// How long a wave with traffic is watched if the request has no soak time.
 const WATCH_DEFAULT_MS: u64 = 30_000;
@@ -21,23 +21,28 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 pub(super) async fn add(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    order: Start,
+    mut order: Order,
     has_soak: bool,
-) -> Result<Option<Start>, Status> {
-    let watch_ms = match order.soak_ms {
+) -> Result<Option<Order>, Status> {
+    let start = match &mut order {
+        Order::StartRollout(start) => &mut **start,
+        Order::ExecRollout(exec) => &mut exec.start,
+        _ => return Ok(Some(order)),
+    };
+    let watch_ms = match start.soak_ms {
         0 if has_soak => return Ok(Some(order)),
         0 => WATCH_DEFAULT_MS,
         soak_ms => soak_ms.min(WATCH_MAX.as_millis() as u64),
     };
-    policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-    let tenants = order.watchable(&state);
+    let tenants = start.watchable(&state);
     if tenants.is_empty() {
         return Ok(Some(order));
     }
     if !ctx.node.consensus.is_leader() {
         return Ok(None);
     }
-    let watch = controllers::plan_watch(&ctx.node, &state, &tenants, watch_ms, call.deadline - MARGIN).await;
-    Ok(Some(Start { watch, ..order }))
+    start.watch =
+        controllers::plan_watch(&ctx.node, &state, &tenants, watch_ms, call.deadline - MARGIN).await;
+    Ok(Some(order))
 }

@@ -56,7 +56,9 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
         Err(failure) if failure.exit == Exit::RolledBack => {
             let what =
                 format!("{tenant} is in {channel}, but its database was not updated to match that channel");
-            Err(Failure { what, ..failure }.fix(format!("remove the cause, then run {migrate}")))
+            Err(Failure { what, ..failure }.fix(format!(
+                "remove the cause, then run {migrate}. If a file is meant to drop values, add --accept-data-loss there"
+            )))
         }
         Ok(()) if schema.version < schema.wanted_version => {
             session.say(&format!("{tenant} lacks migrations of {channel}; {migrate} applies them"));

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1;
+use reeve_proto::review::ACCEPT_KEY;
 
 use crate::args::scheduling::SchedulingArgs;
 use crate::commands::backup::summary_of;
@@ -38,7 +39,15 @@ impl FinishArgs {
         if let (Err(_), Err(failure)) = (&migrated, &taken) {
             session.complain(&format!("error: {failure}"));
         }
-        migrated.map_err(|failure| failed("not migrated", "tenant migrate", failure)).and(taken)
+        let not_migrated = |failure: Failure| {
+            let failure = failed("not migrated", "tenant migrate", failure);
+            let fix = format!(
+                "{}. If a migration is meant to drop values, add --accept-data-loss there",
+                failure.fix
+            );
+            failure.fix(fix)
+        };
+        migrated.map_err(not_migrated).and(taken)
     }
 }
 
@@ -51,7 +60,10 @@ async fn migrate(slug: &str, session: &Session) -> Result<(), Failure> {
             validate_only,
             ..Default::default()
         };
-        Ok(session.api()?.migrations().migrate_tenant(session.ask(request)).await?.into_inner())
+        // The import's --accept-data-loss concerns the source, not the values that a migration drops.
+        let mut request = session.ask(request);
+        request.metadata_mut().remove(ACCEPT_KEY);
+        Ok(session.api()?.migrations().migrate_tenant(request).await?.into_inner())
     };
     // A source may be ahead of the channel's current version. Migrating would then run down scripts.
     let planned = send(true).await?;

@@ -37,9 +37,10 @@ pub(crate) fn release(state: &mut State, name: &Name) {
     }
 }
 
-/// The lowest version among the tenants that have a schema and are not pinned.
+/// The lowest version among the tenants that have a schema, and are neither pinned nor copies.
 fn lowest_version(state: &State, name: &Name) -> Option<u32> {
-    let schemas = state.tenants.values().map(|tenant| &tenant.schema);
+    let tenants = state.tenants.values().filter(|tenant| !state.migrations.leaves_out(&tenant.id));
+    let schemas = tenants.map(|tenant| &tenant.schema);
     let following =
         schemas.filter(|schema| schema.channel == *name && schema.target == 0 && schema.applied > 0);
     following.map(|schema| schema.applied).min()

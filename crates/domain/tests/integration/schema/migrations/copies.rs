@@ -7,12 +7,14 @@ use reeve_domain::cluster::version::{RELEASE_0_4, RELEASE_0_5};
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::operation::Status;
 use reeve_domain::schema::migration::rollout::{Canary, Start};
+use reeve_domain::schema::migration::versions::for_new_tenants;
 use reeve_domain::values::Slug;
 
 use super::fixture::*;
 use crate::backup::fixture::{self as backups, LOADED_VERSION};
 use crate::backup::mask::go_live;
-use crate::fixture::TestCluster;
+use crate::fixture::schema::push_of;
+use crate::fixture::{TestCluster, name};
 
 const COPY: u64 = 7;
 
@@ -53,6 +55,17 @@ fn a_rollout_leaves_a_copy_out_until_it_goes_live() {
     assert_eq!(versions(&world)[..6], [7; 6]);
     world.backup(go_live(COPY, "copy")).unwrap();
     assert_eq!(roll_out(&mut world, Start { id: RolloutId::from_random(2), ..one_wave() }), 7);
+}
+
+#[test]
+fn a_copy_does_not_withhold_a_version_from_new_tenants() {
+    let (mut world, eight) = (with_copy(RELEASE_0_5), "a b c d e f g h");
+    world.push(eight, push_of(eight)).unwrap();
+    for number in 1..=6 {
+        assert_eq!(for_new_tenants(&world.state, &name("ehr")), 7);
+        migrate_alone(&mut world, number, 8);
+    }
+    assert_eq!(for_new_tenants(&world.state, &name("ehr")), 8);
 }
 
 #[test]

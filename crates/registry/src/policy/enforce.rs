@@ -47,6 +47,8 @@ pub struct Need {
     /// Whether the command is the trial of a push. The other fields then describe the push. The trial needs the push's
     /// approval, but does not consume it.
     pub is_for_trial: bool,
+    /// Whether the command leaves the approval unused.
+    pub keeps_approval: bool,
     action: &'static str,
     permission: Action,
     tenants: Vec<TenantId>,
@@ -253,7 +255,7 @@ pub(super) fn check_again(
     let Some(need) = need.map_err(|denied| Refusal::Forbidden(denied.to_string()))? else {
         return Ok(());
     };
-    if need.is_for_trial {
+    if need.keeps_approval {
         let content = need.content(&call.fields.ok_or(Refusal::PolicyChanged)?);
         let now = crate::controllers::now(state);
         let is_approved = approval::matching(state, caller.id(), &content)
@@ -311,6 +313,10 @@ fn evaluate(
             need.files = Some(data_loss::fingerprint(channel));
         }
         need.lifts_rule = tally.lifts_rule;
+        // `rollout exec` builds a template twice. A template holds no tenant's data, and can be built only until its
+        // version is added. An older leader would insist on consuming the approval.
+        need.keeps_approval = state.cluster.version >= version::RELEASE_0_5
+            && matches!(command, Command::Migration(migration::Order::BuildTemplate(_)));
         need.requester_since = match state.identities.tokens.contains_key(&principal.id) {
             true => Some(principal.created),
             false => principal.anew,
@@ -329,7 +335,7 @@ fn evaluate(
             Command::Migration(migration::Order::TryPush(order)) => {
                 let push = Command::PushSchema(order.push.clone());
                 if let Some(need) = evaluate(state, caller, rpc, &push, tenant)? {
-                    return Ok(Some(Need { is_for_trial: true, ..need }));
+                    return Ok(Some(Need { is_for_trial: true, keeps_approval: true, ..need }));
                 }
             }
             _ => {}
@@ -453,6 +459,7 @@ impl Tally<'_> {
         let need = self.need.get_or_insert_with(|| Need {
             policy,
             is_for_trial: false,
+            keeps_approval: false,
             action: effects.action,
             permission,
             tenants: effects.tenants.clone(),

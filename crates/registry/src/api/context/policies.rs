@@ -58,7 +58,7 @@ impl HandlerContext {
         // A retried request may reuse the approval that its first attempt consumed. This is safe because the command
         // does not run again: the retry only gets the first attempt's stored response. If that response expires
         // before the retry is applied, the state machine refuses the retry, because the approval is already used.
-        let is_retry = !need.is_for_trial
+        let is_retry = !need.keeps_approval
             && intent.key().is_some_and(|key| state.requests.recall(requester, key).is_some());
         let usable = find(&state, &|status| status == approval::Status::Approved)
             .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));
@@ -72,7 +72,7 @@ impl HandlerContext {
                 );
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
-            match need.is_for_trial {
+            match need.keeps_approval {
                 true => permit.rely_on_approval(fields.hash),
                 false => permit.use_approval(id, fields.hash),
             }

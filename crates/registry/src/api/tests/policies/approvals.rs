@@ -1,5 +1,6 @@
 //! Tests of requests that need a second person's approval.
 
+use reeve_proto::Rpc;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 
@@ -75,6 +76,23 @@ async fn an_approval_covers_one_execution_of_one_request() {
     let state_of = |id: &str| all.iter().find(|known| known.id == id).unwrap().state();
     assert_eq!(state_of(&approval), v1::approval::State::Used);
     assert_eq!(state_of(&other), v1::approval::State::Rejected);
+}
+
+#[tokio::test]
+async fn one_approval_covers_both_builds_of_one_template() {
+    let fleet = Fleet::start().await;
+    let bob = fleet.person(v1::Role::Operator, "bob").await;
+    let rule = r#"forbid (principal, action == Action::"rollout.build_template", resource) unless { context.approved };"#;
+    fleet.apply("two", rule).await;
+    let build = async |version: &str| {
+        let fields = serde_json::json!({"channel": "code", "version": version});
+        super::bypass::call(&bob, Rpc::MigrationBuildTemplate, fields).await
+    };
+    let approval = pending(build("1.0").await);
+    decide(&fleet.admin, &approval, true).await.unwrap();
+    build("1.0").await.unwrap();
+    build("1.0").await.unwrap();
+    assert_ne!(pending(build("1.1").await), approval);
 }
 
 #[tokio::test]

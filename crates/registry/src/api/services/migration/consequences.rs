@@ -40,15 +40,30 @@ enum Risk {
 /// The statements that remove values, by version.
 type Statements = BTreeMap<u32, Vec<String>>;
 
-/// The intent of an order that may start migrations, with its consequences. `None` if the agents have to be asked and
-/// this node is not the leader. The call must then be forwarded.
-pub(super) async fn intent(
+/// The consequences of an order.
+pub(super) struct Found {
+    consequences: Vec<Consequence>,
+    /// Whether the order is to record that the caller accepts a loss.
+    records_acceptance: bool,
+}
+
+impl Found {
+    pub(super) fn intent(self, mut order: Order, key: Key) -> Intent {
+        if self.records_acceptance {
+            order.accept_data_loss();
+        }
+        super::intent(order, key).with_consequences(self.consequences)
+    }
+}
+
+/// Finds the consequences of an order that may start migrations. `None` if the agents have to be asked and this node
+/// is not the leader. The call must then be forwarded.
+pub(super) async fn find(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    mut order: Order,
-    key: Key,
+    order: &Order,
     validate_only: bool,
-) -> Result<Option<Intent>, Status> {
+) -> Result<Option<Found>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
     let planned = order.clone();
@@ -59,18 +74,15 @@ pub(super) async fn intent(
         Risk::GoingBack(consequence) => vec![consequence],
         // No answer could change the result of a call that accepts the loss.
         Risk::Drops(plan, statements) if !is_enforced || (is_accepted && !validate_only) => {
-            describe(&plan, &statements, &[])
+            describe(&plan, &statements, &[], true)
         }
         Risk::Drops(..) if !ctx.node.consensus.is_leader() => return Ok(None),
         Risk::Drops(plan, statements) => {
             let answers = ask(ctx, call, &plan, &statements).await;
-            describe(&plan, &statements, &answers)
+            describe(&plan, &statements, &answers, validate_only)
         }
     };
-    if is_enforced && is_accepted {
-        order.accept_data_loss();
-    }
-    Ok(Some(super::intent(order, key).with_consequences(found)))
+    Ok(Some(Found { consequences: found, records_acceptance: is_enforced && is_accepted }))
 }
 
 fn risk(state: &State, order: &Order) -> Risk {
@@ -164,12 +176,20 @@ fn questions(plan: &Plan, statements: &Statements) -> Vec<(Name, v1::DataLossQue
     all
 }
 
-fn describe(plan: &Plan, statements: &Statements, answers: &[v1::DataLossAnswer]) -> Vec<Consequence> {
+/// An unchecked tenant whose migration will check it is no reason for a refusal, so only `lists_all` includes it.
+fn describe(
+    plan: &Plan,
+    statements: &Statements,
+    answers: &[v1::DataLossAnswer],
+    lists_all: bool,
+) -> Vec<Consequence> {
+    let mut later: Vec<&Pending> = Vec::new();
     let (mut with_values, mut unchecked): (Vec<&Pending>, Vec<&Pending>) = (Vec::new(), Vec::new());
     for one in &plan.tenants {
         match answers.iter().find_map(|answer| answer.has_values.get(one.tenant.as_str())) {
             Some(true) => with_values.push(one),
             Some(false) => {}
+            None if plan.is_protected(one) => later.extend(lists_all.then_some(one)),
             None => unchecked.push(one),
         }
     }
@@ -177,8 +197,12 @@ fn describe(plan: &Plan, statements: &Statements, answers: &[v1::DataLossAnswer]
         answers.iter().flat_map(|answer| &answer.objects).map(|one| shown(one)).collect();
     let removals = statements.values().flatten().flat_map(|sql| Removal::of(sql));
     let dropped: BTreeSet<String> = removals.map(|removal| shown(&removal.to_string())).collect();
-    let both = [data_loss::of_values(&with_values, &found), data_loss::of_unchecked(&unchecked, &dropped)];
-    both.into_iter().flatten().collect()
+    let all = [
+        data_loss::of_values(&with_values, &found),
+        data_loss::of_unchecked(&unchecked, &dropped),
+        data_loss::of_checked_later(&later, &dropped),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 fn shown(object: &str) -> String {

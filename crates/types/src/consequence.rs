@@ -38,7 +38,7 @@ macro_rules! kinds {
 kinds! {
     DataLoss: "data_loss", "accept-data-loss", "Rows or values are lost";
     StoredSecret: "stored_secret", "allow-secret", "A secret is stored in a channel, whose readers can see it";
-    StopsServices: "stops_services", "stop-services", "A service, script or webhook that is in use stops working";
+    StopsServices: "stops_services", "stop-services", "A service, script, webhook or change stream that is in use stops working";
     RevokesPeople: "revokes_people", "revoke-people", "Other identities of people lose their access too";
     NoBackup: "no_backup", "no-backup", "A database is dropped without a final backup";
     BackupLoss: "backup_loss", "accept-backup-loss", "Backups, replaced databases or restorable times are deleted";

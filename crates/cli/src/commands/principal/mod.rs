@@ -4,6 +4,7 @@ mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_domain::ids::StreamId;
 use reeve_proto::paging;
 
 use self::views::{CurrentPrincipal, Principal as Shown, Principals, Revoked};
@@ -50,7 +51,7 @@ struct Edit {
 /// Revoke an identity, and all the access that it created
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve principal revoke vera --dry-run\n  reeve principal revoke vera --keep svc/ehr,bob --owner ann --reason 'she has left'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nThe registry immediately refuses the identity's calls and closes its streams, whichever certificate it uses.\nThe tokens and identities that it created end too, and the passwords that they have read are rotated.\nNodes, agents, you and the last admin are never revoked with it. An admin can enroll the identity again."
+    after_help = "Examples:\n  reeve principal revoke vera --dry-run\n  reeve principal revoke vera --keep svc/ehr,bob --owner ann --reason 'she has left'\n  reeve principal revoke svc/ehr --confirm svc/ehr\n\nThe registry immediately refuses the identity's calls and closes its streams, whichever certificate it uses.\nThe tokens and identities that it created end too, its change streams are paused, and the passwords that they have read are rotated.\nNodes, agents, you and the last admin are never revoked with it. An admin can enroll the identity again."
 )]
 struct Revoke {
     /// The principal to revoke
@@ -61,7 +62,7 @@ struct Revoke {
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The services, people and API tokens that stay valid, and are handed over
+    /// The services, people, API tokens and change streams that stay, and are handed over
     #[arg(long, value_delimiter = ',', value_name = "PRINCIPALS")]
     keep: Vec<String>,
     /// The person who takes over those in --keep; by default you
@@ -160,7 +161,9 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let stays = |failure: Failure| failure.doing(format!("{id} was not revoked"));
     let mut keep = Vec::new();
     for kept in &args.keep {
-        keep.push(id_of(&kept.to_lowercase(), session).await.map_err(stays)?);
+        let kept = kept.to_lowercase();
+        let is_stream = StreamId::parse(&kept).is_ok();
+        keep.push(if is_stream { kept } else { id_of(&kept, session).await.map_err(stays)? });
     }
     let owner = match &args.owner {
         Some(owner) => id_of(&owner.to_lowercase(), session).await.map_err(stays)?,

@@ -2,10 +2,12 @@
 //!
 //! A principal's owners are those who created its tokens, until it is handed over. A hand-over does not change the
 //! record of the creators, because the rules for approvals depend on who could have kept a token's secret.
+//! A change stream has owners too, under its id.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::version::RELEASE_0_5;
+use crate::ids::StreamId;
 use crate::machine::state::State;
 
 /// A principal's owners. `None` if the stored data does not tell who created it.
@@ -13,6 +15,9 @@ pub(super) fn of<'a>(state: &'a State, id: &str) -> Option<BTreeSet<&'a str>> {
     let known = &state.identities;
     if let Some(owners) = known.owners.get(id) {
         return Some(owners.iter().map(String::as_str).collect());
+    }
+    if let Some(stream) = StreamId::parse(id).ok().and_then(|id| state.cdc.definitions.get(&id)) {
+        return Some(BTreeSet::from([stream.created_by.as_str()]));
     }
     let (inviters, creator) = (known.inviters.get(id), known.tokens.get(id).map(|token| &token.creator));
     let all = inviters.into_iter().flatten().chain(creator);
@@ -58,7 +63,9 @@ pub(super) fn pass_on(state: &mut State, token: &str) {
     }
     let former = BTreeSet::from([token.to_owned()]);
     let next: BTreeSet<String> = of(state, token).into_iter().flatten().map(str::to_owned).collect();
-    for id in state.identities.inviters.clone().keys() {
+    let streams = state.cdc.definitions.keys().map(ToString::to_string);
+    let owned: Vec<String> = state.identities.inviters.keys().cloned().chain(streams).collect();
+    for id in &owned {
         replace(state, id, &former, &next);
     }
     forget(state, token);

@@ -199,6 +199,12 @@ impl Cdc {
         all.filter(move |stream| stream.id == *id || stream.definition == *id)
     }
 
+    /// Pauses all streams of a definition. Returns whether it was not paused yet.
+    pub(crate) fn pause(&mut self, id: &StreamId) -> bool {
+        let running = self.definitions.get_mut(id).filter(|definition| !definition.paused);
+        running.map(|definition| Arc::make_mut(definition).paused = true).is_some()
+    }
+
     fn remove_definition(&mut self, id: &StreamId) {
         self.definitions.remove(id);
         self.remove_streams(|stream| stream.definition == *id);

@@ -13,6 +13,7 @@ use reeve_domain::tenant::credential::{Acknowledge, CredentialRead, Slot};
 use reeve_domain::{Actor, Command, NodeId, Refusal, Stamp, TenantId, Versions};
 
 use crate::fixture::{ADMIN, TestCluster, name};
+use crate::stream::cdc;
 
 /// The full id of a principal such as `person/vera`.
 fn id(short: &str) -> String {
@@ -205,6 +206,33 @@ fn rotating_a_password_that_was_handed_out_in_a_url_is_a_consequence() {
     let plan = revoke(&mut world, "person/ann", order("person/vera", &[]));
     assert_eq!(consequences(&plan), [Kind::StopsServices]);
     assert_eq!(rotated(&world), [TenantId::from_random(1)]);
+}
+
+#[test]
+fn a_persons_change_streams_are_paused_unless_they_are_handed_over() {
+    let mut world = cdc::world();
+    enroll(&mut world, "person/ann", Role::Admin, "vera");
+    enroll(&mut world, "person/ann", Role::Admin, "cam");
+    for (number, creator) in [(1, "person/vera"), (2, "person/vera"), (3, "person/ann")] {
+        by(&mut world, creator, cdc::create(cdc::own(number)));
+    }
+    let paused =
+        |world: &TestCluster| [1, 2, 3].map(|number| world.state.cdc.definitions[&cdc::id(number)].paused);
+    let keep = [cdc::id(2).to_string()].into();
+    let plan = revoke(
+        &mut world,
+        "person/ann",
+        Revoke { keep, owner: id("person/cam"), ..order("person/vera", &[]) },
+    );
+    assert_eq!([kinds(&plan.ended), kinds(&plan.remaining)], [["change_stream"], ["change_stream"]]);
+    assert_eq!(consequences(&plan), [Kind::StopsServices]);
+    assert_eq!(paused(&world), [true, false, false]);
+
+    let again = revoke(&mut world, "person/ann", order("person/vera", &[]));
+    assert!(again.consequences().is_empty(), "{again:?}");
+    assert_eq!(paused(&world), [true, false, false]);
+    revoke(&mut world, "person/ann", order("person/cam", &[]));
+    assert_eq!(paused(&world), [true, true, false]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Edits a person's name and e-mail address, revokes a principal or a token, or ends a session.
 
+use reeve_domain::ids::StreamId;
 use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
@@ -79,8 +80,10 @@ impl Change for RevokePrincipal {
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let (id, reason) = (visit.target(), visit.field("reason"));
         let cluster = id.strip_suffix(kind_and_name(id)).unwrap_or_default();
-        let full_id =
-            |name: &str| if name.contains(':') { name.to_owned() } else { format!("{cluster}{name}") };
+        let full_id = |name: &str| match name.contains(':') || StreamId::parse(name).is_ok() {
+            true => name.to_owned(),
+            false => format!("{cluster}{name}"),
+        };
         let keep: Vec<&str> = visit.field("keep").split([',', ' ']).filter(|name| !name.is_empty()).collect();
         let owner = if keep.is_empty() { "" } else { visit.field("owner").trim() };
         let request = v1::RevokePrincipalRequest {

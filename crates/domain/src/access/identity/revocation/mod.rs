@@ -2,6 +2,7 @@
 //!
 //! The state machine finds that access itself, so a token that is created while the command is on its way ends too.
 //! Sessions, database logins and webhooks need no step here: each checks its principal whenever it is used.
+//! Change streams are paused and not removed, so that an admin can resume one without a gap.
 
 mod plan;
 
@@ -13,7 +14,7 @@ pub use self::plan::{Access, AccessKind, Plan, plan};
 use super::{is_enrolled, owner, profile};
 use crate::access::principal::{self, JoinToken, Principal};
 use crate::access::role::Role;
-use crate::ids::{TenantId, TokenId};
+use crate::ids::{StreamId, TenantId, TokenId};
 use crate::machine::audit_summary::summarize;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -24,9 +25,9 @@ use crate::tenant::credential::readers;
 #[serde(deny_unknown_fields)]
 pub struct Revoke {
     pub principal: String,
-    /// The principals that stay valid, with what they have created.
+    /// The principals that stay valid, with what they have created, and the change streams that keep running.
     pub keep: BTreeSet<String>,
-    /// The person who becomes the owner of the principals in `keep`.
+    /// The person who becomes the owner of those in `keep`.
     pub owner: String,
     /// What the revocation was found to end, for the audit record. See [`Plan::summary`].
     pub ends: String,
@@ -58,6 +59,12 @@ impl Revoke {
             has_changed |= principal::revoke(state, id)?.happened;
         }
         let next = BTreeSet::from([self.owner.clone()]);
+        for id in reach.streams(state) {
+            has_changed |= match self.keep.contains(id.as_str()) {
+                true => owner::replace(state, id.as_str(), &reach.lost, &next),
+                false => state.cdc.pause(&id),
+            };
+        }
         for id in reach.kept.intersection(&self.keep) {
             has_changed |= owner::replace(state, id, &reach.lost, &next);
         }
@@ -80,7 +87,10 @@ impl Revoke {
             return Err(Refusal::LastAdmin(self.principal.clone()));
         }
         let is_valid = |id: &str| state.principals.get(id).is_some_and(|known| !known.revoked);
-        if let Some(id) = self.keep.iter().find(|id| !is_valid(id) || **id == self.principal) {
+        let is_stream =
+            |id: &str| StreamId::parse(id).is_ok_and(|id| state.cdc.definitions.contains_key(&id));
+        let can_stay = |id: &str| is_stream(id) || (is_valid(id) && id != self.principal);
+        if let Some(id) = self.keep.iter().find(|id| !can_stay(id)) {
             return Err(Refusal::field("keep", format!("{id} is unknown, or is revoked")));
         }
         // The caller is usually someone whom the revoked admin has invited.
@@ -126,6 +136,14 @@ impl Reach {
             }
         }
         reach
+    }
+
+    /// The change streams that a lost principal owns.
+    fn streams(&self, state: &State) -> Vec<StreamId> {
+        let is_lost = |id: &&StreamId| {
+            owner::of(state, id.as_str()).into_iter().flatten().any(|owner| self.lost.contains(owner))
+        };
+        state.cdc.definitions.keys().filter(is_lost).cloned().collect()
     }
 
     /// The unused join tokens that a lost principal has created, or that would enroll one again.

@@ -34,7 +34,7 @@ pub struct Access {
     pub kind: AccessKind,
     /// The id by which commands name it. For a password, this is the tenant.
     pub id: String,
-    /// The principal whose rights it has. Empty for a join token and a password.
+    /// The principal whose rights it has. Empty for a join token, a change stream and a password.
     pub principal: String,
     pub role: Role,
     pub expires: Option<Stamp>,
@@ -54,6 +54,8 @@ pub enum AccessKind {
     Session,
     Login,
     Webhook,
+    /// A change stream. It ends by being paused.
+    Stream,
     Password,
 }
 
@@ -68,6 +70,7 @@ impl AccessKind {
             AccessKind::Session => "session",
             AccessKind::Login => "login",
             AccessKind::Webhook => "webhook",
+            AccessKind::Stream => "change_stream",
             AccessKind::Password => "password",
         }
     }
@@ -107,6 +110,7 @@ pub fn plan(state: &State, now: Stamp, actor: &str, order: &Revoke) -> Result<Pl
     };
     plan.add_tokens(state, now, &reach);
     plan.add_dependents(state, now, &reach);
+    plan.add_streams(state, &reach, &order.keep);
     plan.add_passwords(state, &reach);
     plan.unchecked = unknown_creators(state, now, &order.principal, actor, &reach);
     let is_quiet_token = |one: &&Access| one.kind == AccessKind::ApiToken && !one.is_in_use;
@@ -184,6 +188,14 @@ impl Plan {
                 let access = Access::of(known, AccessKind::Webhook, name, None);
                 self.ended.push(Access { is_in_use: true, ..access });
             }
+        }
+    }
+
+    fn add_streams(&mut self, state: &State, reach: &Reach, keep: &BTreeSet<String>) {
+        for id in reach.streams(state) {
+            let is_in_use = state.cdc.definitions.get(&id).is_some_and(|known| !known.paused);
+            let list = if keep.contains(id.as_str()) { &mut self.remaining } else { &mut self.ended };
+            list.push(Access { is_in_use, ..Access::new(AccessKind::Stream, &id, Role::Service, None) });
         }
     }
 

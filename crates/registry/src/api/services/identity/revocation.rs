@@ -5,6 +5,7 @@ use reeve_domain::Command;
 use reeve_domain::access::identity::revocation::{self, Access, AccessKind, Plan, Revoke};
 use reeve_domain::access::identity::{self, profile};
 use reeve_domain::cluster::version::RELEASE_0_5;
+use reeve_domain::ids::StreamId;
 use reeve_pki::Kind;
 use reeve_proto::v1;
 use tonic::Status;
@@ -65,7 +66,7 @@ fn check(wire: &v1::RevokePrincipalRequest) -> Result<(), BadField> {
     if wire.keep.len() > KEEP_MAX {
         return Err(BadField::new("keep", format!("at most {KEEP_MAX} are allowed")));
     }
-    for (i, id) in wire.keep.iter().enumerate() {
+    for (i, id) in wire.keep.iter().enumerate().filter(|(_, id)| StreamId::parse(id).is_err()) {
         parse::principal(&format!("keep[{i}]"), id)?;
     }
     if !wire.owner.is_empty() {
@@ -103,6 +104,7 @@ fn remaining(access: Access) -> v1::RemainingAccess {
         AccessKind::Person | AccessKind::Service => Some("principal revoke"),
         AccessKind::ApiToken => Some("token revoke"),
         AccessKind::EnrollmentToken => Some("enrollment-token revoke"),
+        AccessKind::Stream => Some("cdc pause"),
         AccessKind::Password => Some("secret rotate"),
         AccessKind::JoinToken | AccessKind::Session | AccessKind::Login | AccessKind::Webhook => None,
     };

@@ -10,6 +10,9 @@ use crate::policy::{Intent, Permit};
 impl HandlerContext {
     /// Like `propose_or_dry_run`. If the change would fail anyway, for example under a legal hold, the caller gets that
     /// refusal, and is not asked to accept its consequences.
+    ///
+    /// Do not use this for a command that carries the acceptance, such as a forced one. The state machine would refuse
+    /// it for lack of that acceptance, and the caller would never see the consequences.
     pub(in crate::api) fn propose_harmful<'a>(
         &'a self,
         call: &'a AdmittedCall,

@@ -137,9 +137,9 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     let keep = format!("CREATE DATABASE kept OWNER {tenant}_ddl");
     postgres.ask("postgres", &keep).await?;
 
-    // The confirmation must be the tenant's exact name.
+    // The confirmation must be the tenant's exact name, and the lack of a backup needs a yes.
     let mut output = String::new();
-    for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
+    for (typed, answer, expected) in [("hu", "", Some(2)), ("hue", "n", Some(4)), ("hue", "y", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
         deleting.wait_for("Type hue to continue: ")?;
         ensure!(deleting.text().contains("this deletes hue"), "{}", deleting.text());
@@ -147,7 +147,7 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
         if typed == "hue" {
             deleting.wait_for("Continue? [y/N]")?;
             ensure!(deleting.text().contains("has a backup store"), "{}", deleting.text());
-            deleting.types("y")?;
+            deleting.types(answer)?;
         }
         let (code, text) = deleting.ended()?;
         ensure!(code == expected, "{typed}: {code:?} {text}");

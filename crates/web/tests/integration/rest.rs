@@ -24,6 +24,7 @@ async fn a_portal_manages_tenants_over_rest() -> Result<()> {
     enrollment_needs_no_api_token(&admin).await.context("enrollment")?;
     listener::check(&fleet, &admin, files.path()).await.context("listener")?;
     newman_runs_a_tenants_life(&admin, files.path()).await.context("newman")?;
+    a_consequence_needs_acceptance(&fleet, &admin).await.context("consequences")?;
     fleet.shutdown().await
 }
 
@@ -100,6 +101,26 @@ async fn tokens_have_the_rights_of_their_role(fleet: &Fleet, admin: &Rest) -> Re
     let lines = watch.text().await?;
     let last: Value = serde_json::from_str(lines.lines().last().context("no line")?)?;
     assert!(matches!(last["error"]["status"].as_u64(), Some(401 | 403)), "{lines}");
+    Ok(())
+}
+
+/// Revoking a service rotates the password that it has saved, which stops whatever uses that password.
+async fn a_consequence_needs_acceptance(fleet: &Fleet, admin: &Rest) -> Result<()> {
+    let service = Rest::with_role(fleet, "report", Role::Service, &["cho-ray"]).await?;
+    service.get("/v1/tenants/cho-ray/credential?instance=saved-1").await?;
+    let id = format!("spiffe://{}/token/report", fleet.cluster());
+    let revoke = format!("POST /v1/principals/{}/revoke", id.replace('/', "%2F"));
+    let body = json!({"confirm": id});
+
+    let tried = admin.expect(200, &format!("{revoke}?dry_run=true"), body.clone()).await?;
+    let found = &tried["review"]["consequences"][0];
+    assert!(found["kind"] == "stops_services" && found["accepted"] == false, "{tried}");
+    let accepting = |kinds: &str| send(admin.request(&revoke, &body).header("reeve-accept", kinds));
+    let refused = accepting("data_loss").await?.json(409)?;
+    assert_eq!(refused["error"]["reason"], "CONSEQUENCES_NOT_ACCEPTED");
+    assert_eq!(refused["review"], tried["review"]);
+    let revoked = accepting("data_loss, stops_services").await?.json(200)?;
+    assert!(revoked["principal"]["revoked"] == true && revoked["review"].is_null(), "{revoked}");
     Ok(())
 }
 

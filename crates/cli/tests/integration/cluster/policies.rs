@@ -61,6 +61,17 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
     as_admin("policy check tenant.restore --tenant cho-ray --principal bob", 10, "policy production asks")?;
     as_admin("policy check tenant.export --principal bob", 10, "the role operator lacks")?;
 
+    let trial = "tenant delete cho-ray --dry-run";
+    for node in &nodes {
+        let output = as_bob(trial, node, 0, "approval: policy production requires")?;
+        ensure!(output.contains("(needs --no-backup)"), "{output}");
+    }
+    let review = admin.json(trial, 0)?["review"].take();
+    ensure!(
+        review["approval_policy"] == "production" && review["consequences"][0]["kind"] == "no_backup",
+        "{review}"
+    );
+
     let delete = "tenant delete cho-ray --confirm cho-ray --no-backup --reason hết-hạn";
     for node in &nodes {
         as_bob(delete, node, 5, "reeve approval approve ap_")?;

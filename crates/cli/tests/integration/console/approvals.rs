@@ -5,7 +5,7 @@ use reeve_client::v1::Role;
 use reeve_local::Fleet;
 use reeve_local::console::Console;
 
-use super::person::{Person, find};
+use super::person::{Person, expect_texts, find};
 use crate::migrations::fixture::{Channel, PATIENT};
 
 const RULE: &str =
@@ -38,8 +38,15 @@ async fn a_change_waits_for_a_second_person() -> Result<()> {
         admin.changes(&link, &[], "", &["tenant.suspend cho-ray", r#"{"tenant":"t_"#]).await?;
         bob.sees("/approvals", 200, &[state]).await?;
     }
-    bob.changes(path, &[], "cho-ray", &[]).await?;
+    bob.changes(path, &[], "cho-ray", &["The policy two requires the approval"]).await?;
     admin.sees("/approvals", 200, &["used"]).await?;
+
+    // The fleet has no backup store. The refusal lists that consequence, with a box that is not ticked.
+    let unticked = [("step", "run"), ("confirm", "cho-ray"), ("request_id", "r2")];
+    let page = admin.is_refused("/tenants/cho-ray/delete", &unticked, "CONSEQUENCES_NOT_ACCEPTED").await?;
+    let list = ["Consequences cho-ray is deleted without a final backup", "I accept these consequences"];
+    expect_texts("the refusal", &page, &list)?;
+    ensure!(find(&page, "type=\"checkbox\" name=\"accept\" value=\"([^\"]*)\" required>")? == "no_backup");
     drop((admin, bob));
     drop(app);
     fleet.shutdown().await

@@ -66,6 +66,18 @@ async fn every_call_that_can_lose_data_needs_approval() {
     call(admin, Rpc::BackupAddStore, store(7)).await.unwrap();
     fleet.apply("production", examples::text("production")).await;
 
+    let trial = v1::DeleteTenantRequest {
+        request_id: id(),
+        tenant: "prod".into(),
+        skip_backup: true,
+        validate_only: true,
+        ..Default::default()
+    };
+    let tried = TenantServiceClient::new(bob.clone()).delete_tenant(trial).await.unwrap();
+    let found = review::of(tried.metadata());
+    assert_eq!((found.kinds().as_str(), found.approval_policy.as_str()), ("no_backup", "production"));
+    assert!(listed(admin, false).await.is_empty(), "a dry run must not request an approval");
+
     let migrate = |tenant: &str, version: usize| v1::MigrateTenantRequest {
         request_id: id(),
         tenant: tenant.into(),

@@ -195,7 +195,7 @@ pub fn check_may_store(state: &State, member: &Name, to: &Name) -> Result<(), St
     }
     Err(format!(
         "region {region} has no backup store; add one, or send its records to region {to} with \
-         `reeve audit set --clear-region {region}`"
+         `reeve audit set --clear-region {region} --allow-other-region`"
     ))
 }
 

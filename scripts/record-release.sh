@@ -125,6 +125,8 @@ ssl = on
 ssl_cert_file = '../server.crt'
 ssl_key_file = '../server.key'
 wal_level = logical
+timezone = 'UTC'
+default_text_search_config = 'pg_catalog.simple'
 END
 printf 'local all provider trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n' >provider/primary/pg_hba.conf
 as_postgres "$pg_bin/pg_ctl" start -D provider/primary --log provider/server.log

@@ -54,6 +54,7 @@ async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
 
     app.expect("cdc pause hue", 0, &["paused"])?;
     app.sql("hue", "INSERT INTO visit VALUES (2, 'meanwhile')").await?;
+    app.expect("tenant delete hue --confirm hue --no-backup", 4, &["unsent changes", "--accept-data-loss"])?;
     app.expect("cdc resume hue", 0, &[])?;
     sink.receives("meanwhile", 1).await?;
     let is_streaming = |found: &serde_json::Value| found["state"] == "streaming" && found["position"] != "";
@@ -83,7 +84,7 @@ async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
     app.sql("vinh", "INSERT INTO visit VALUES (987654, 'diagnosis')").await?;
     sink.receives("987654", 1).await?;
     ensure!(sink.count("diagnosis") == 0 && sink.count("withheld") > 0);
-    app.expect("tenant delete vinh --confirm vinh --no-backup", 0, &[])?;
+    app.expect("tenant delete vinh --confirm vinh --no-backup --accept-data-loss", 0, &[])?;
     ensure!(!app.expect("cdc ls", 0, &["hue"])?.contains("vinh"));
 
     let mut written = leak_scan::written(fleet.dir())?;

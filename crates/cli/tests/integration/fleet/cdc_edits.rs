@@ -138,7 +138,7 @@ async fn an_ending_stream_sends_a_last_event_and_dry_runs_show_the_effect_on_str
     }
 
     app.expect("tenant set-channel hue beta", 0, &[])?;
-    app.expect("tenant delete vinh --confirm vinh --no-backup", 0, &[])?;
+    app.expect("tenant delete vinh --confirm vinh --no-backup --accept-data-loss", 0, &[])?;
     for (sink, stream, reason) in
         [(&shared, &hue, "left_channel"), (&shared, &vinh, "tenant_deleted"), (&own, &vinh, "tenant_deleted")]
     {

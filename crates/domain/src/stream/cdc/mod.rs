@@ -13,6 +13,7 @@ pub mod last_event;
 pub mod readiness;
 pub mod report;
 pub mod status;
+pub mod unsent;
 
 use std::sync::Arc;
 

@@ -435,6 +435,22 @@ fn a_stream_is_healthy_only_with_a_recent_report_from_the_primary() {
 }
 
 #[test]
+fn a_deletion_loses_changes_unless_the_stream_is_known_to_keep_up() {
+    let mut world = world();
+    done(&mut world, create(own(1)));
+    done(&mut world, news(&id(1), 1, News::Accepted));
+    let loses = |number, report: Observed, now| {
+        cdc::unsent::of_deletion(&world.state, &tenant(number), &[(id(1), report)].into(), Stamp(now))
+            .is_some()
+    };
+    assert!(!loses(1, seen(Phase::Streaming), 0));
+    assert!(loses(1, seen(Phase::Streaming), 15_001));
+    assert!(loses(1, Observed { lag_seconds: 10, ..seen(Phase::Streaming) }, 0));
+    assert!(loses(1, seen(Phase::Failing), 0));
+    assert!(!loses(2, seen(Phase::Failing), 0));
+}
+
+#[test]
 fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the_stream() {
     let mut world = world();
     done(&mut world, create(own(1)));

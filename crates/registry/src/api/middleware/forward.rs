@@ -307,6 +307,9 @@ impl ForwardedCallExecutor {
             Rpc::TenantListOldLogins => {
                 tenants().list_old_logins(request(call, decode(&forwarded)?)).await.map(written)
             }
+            Rpc::TenantDeleteTenant => {
+                tenants().delete_tenant(request(call, read(rpc, &forwarded)?)).await.map(written)
+            }
             Rpc::TenantUpdateTenant => {
                 tenants().update_tenant(request(call, read(rpc, &forwarded)?)).await.map(written)
             }

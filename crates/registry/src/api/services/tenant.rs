@@ -9,6 +9,7 @@ use reeve_domain::cluster::version;
 use reeve_domain::consequence::Kind;
 use reeve_domain::group::usage;
 use reeve_domain::schema::migration::{self, trial};
+use reeve_domain::stream::cdc::unsent;
 use reeve_domain::tenant::allowlist::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update, limits};
 use reeve_domain::values::Name;
@@ -241,6 +242,15 @@ impl TenantService for TenantHandler {
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let has_streams = state.cdc.streams.values().any(|stream| stream.tenant == tenant);
+        let mut lost = None;
+        if has_streams && !wire.give_up && state.cluster.version >= version::RELEASE_0_5 {
+            // Only the leader knows how far the streams are.
+            if !self.ctx.node.consensus.is_leader() {
+                return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
+            }
+            lost = unsent::of_deletion(&state, &tenant, &self.ctx.node.streams.lock(), wall());
+        }
         let confirm = lookup::confirmation(&state, &tenant, wire.confirm, wire.validate_only);
         let no_backup = backup::deleted::without_backup(&state, &tenant, skip_backup);
         let order = Delete {
@@ -263,7 +273,7 @@ impl TenantService for TenantHandler {
             })),
             false => Command::DeleteTenant(order),
         };
-        let intent = Intent::new(command).once(key).with_consequences(no_backup);
+        let intent = Intent::new(command).once(key).with_consequences(no_backup.into_iter().chain(lost));
         let answered = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {

@@ -284,8 +284,9 @@ async fn delete_copy(
         validate_only,
         ..Default::default()
     };
-    // A copy whose regions have no store gets no final backup, which the erasure would destroy anyway.
-    let request = accepting(session.ask(request), &Accepted::from_iter([Kind::NoBackup]));
+    // A copy whose regions have no store gets no final backup, which the erasure would destroy anyway. Nor
+    // should its streams send any more rows.
+    let request = accepting(session.ask(request), &Accepted::from_iter([Kind::NoBackup, Kind::DataLoss]));
     let response = session.api()?.tenants().delete_tenant(request).await?;
     Ok(response.into_inner().operation)
 }

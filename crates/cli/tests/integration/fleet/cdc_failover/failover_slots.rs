@@ -102,7 +102,7 @@ async fn a_forced_failover_discards_the_synced_slots_and_causes_a_gap() -> Resul
         Ok((standbys[0].postgres().ask("postgres", &temporary).await? == "1").then_some(()))
     })
     .await?;
-    it.app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
+    it.app.expect("tenant delete hue --confirm hue --no-backup --accept-data-loss", 0, &[])?;
     let left = format!("SELECT count(*) FROM pg_database WHERE datname = '{}'", it.tenant);
     for standby in &standbys {
         until("the drop to be replayed", TIMEOUT, async || {

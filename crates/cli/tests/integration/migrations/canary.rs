@@ -51,8 +51,8 @@ async fn application(app: &Channel<'_>, statements: &'static [&'static str]) -> 
     session.execute(READ).await?;
     let mut running = JoinSet::new();
     running.spawn(async move {
-        for index in 0.. {
-            drop(sqlx::query(statements[index % statements.len()]).execute(&mut session).await);
+        for statement in statements.iter().cycle() {
+            drop(sqlx::query(*statement).execute(&mut session).await);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });

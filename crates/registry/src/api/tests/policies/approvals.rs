@@ -81,7 +81,7 @@ async fn an_approval_covers_one_execution_of_one_request() {
 #[tokio::test]
 async fn one_approval_covers_both_builds_of_one_template() {
     let fleet = Fleet::start().await;
-    let bob = fleet.person(v1::Role::Operator, "bob").await;
+    let bob = fleet.person(v1::Role::Admin, "bob").await;
     let rule = r#"forbid (principal, action == Action::"rollout.build_template", resource) unless { context.approved };"#;
     fleet.apply("two", rule).await;
     let build = async |version: &str| {

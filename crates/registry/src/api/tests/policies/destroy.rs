@@ -102,7 +102,7 @@ async fn every_call_that_can_lose_data_needs_approval() {
     let cases = [
         (Rpc::GroupManageReplication, failover(true), true),
         (Rpc::GroupManageReplication, failover(false), false),
-        (Rpc::BackupRemoveStore, json!({"store": "vn"}), true),
+        (Rpc::BackupRemoveStore, json!({"store": "vn", "force": true}), true),
         (Rpc::BackupAddStore, store(1), true),
         (
             Rpc::BackupAddStore,

@@ -1,6 +1,7 @@
 //! A logical replication connection, either to the agent's own server (as the admin account) or to another server. The
 //! connection never runs a tenant's code.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -48,6 +49,8 @@ pub struct Connection {
     publications: String,
     /// The LSN of the last [`Connection::confirm`].
     confirmed: u64,
+    /// The settings that the server has reported by itself.
+    reported: BTreeMap<String, String>,
 }
 
 /// A message from the WAL sender.
@@ -122,11 +125,25 @@ impl Connection {
         };
         let mut connection = Connection::start_up(socket, login, false).await?;
         let row = connection.query(sql, b'Z').await?;
-        let mut terminate = BytesMut::new();
-        frontend::terminate(&mut terminate);
-        connection.send(&terminate).await?;
+        connection.terminate().await?;
         let values = Input(&row).row()?;
         Ok(values.into_iter().map(|value| value.unwrap_or_default().to_owned()).collect())
+    }
+
+    /// The settings that the server reports when an ordinary session starts, such as `TimeZone`.
+    pub(crate) async fn reported_settings(
+        socket: Box<dyn Stream>,
+        login: Login<'_>,
+    ) -> Result<BTreeMap<String, String>, Error> {
+        let mut connection = Connection::start_up(socket, login, false).await?;
+        connection.terminate().await?;
+        Ok(connection.reported)
+    }
+
+    async fn terminate(&mut self) -> Result<(), Error> {
+        let mut message = BytesMut::new();
+        frontend::terminate(&mut message);
+        self.send(&message).await
     }
 
     pub(crate) async fn log_in(socket: Box<dyn Stream>, login: Login<'_>) -> Result<Connection, Error> {
@@ -145,6 +162,7 @@ impl Connection {
             has_failover_slots: false,
             publications: String::new(),
             confirmed: 0,
+            reported: BTreeMap::new(),
         };
         let mut parameters = vec![
             ("user", login.user),
@@ -389,6 +407,11 @@ impl Connection {
             match self.frame()? {
                 Some((tag, _)) if tag == until => return Ok(row),
                 Some((b'D', body)) => row = body,
+                Some((b'S', body)) => {
+                    let mut texts =
+                        body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
+                    self.reported.extend(texts.next().zip(texts.next()));
+                }
                 Some(_) => {}
                 None => self.read().await?,
             }

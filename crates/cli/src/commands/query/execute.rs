@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use reeve_database::online::server_settings::undo_sqlx_settings;
 use reeve_database::server::connector::{target, through_relay};
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow, PgTypeInfo};
@@ -71,11 +72,12 @@ pub(super) async fn run(
     let (host, port) = login.servers.first().ok_or("it has no server")?;
     let server =
         target(host, u16::try_from(*port).map_err(|error| error.to_string())?, &login.ca_file, login.verify);
-    let options = through_relay(PgConnectOptions::new_without_pgpass(), server)
+    let options = through_relay(PgConnectOptions::new_without_pgpass(), server.clone())
         .database(&login.database)
         .username(&login.user)
         .password(&login.password)
         .application_name("reeve-query")
+        .extra_float_digits(None)
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
@@ -89,14 +91,27 @@ pub(super) async fn run(
     let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
+    let settings = undo_sqlx_settings(&server, &login.user, &login.password, &login.database);
+    let settings =
+        timeout(CONNECT_TIMEOUT, settings).await.map_err(|_| format!("{host}:{port} does not answer"))?;
+    let settings = settings.map_err(|error| format!("cannot read its time zone: {error}"))?;
     // If the network is down, PostgreSQL's timeout error never arrives. The client therefore has its own timeout.
-    let fetched = timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, statement, rows_max)).await;
+    let fetched =
+        timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, settings, statement, rows_max)).await;
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;
     Ok(rows)
 }
 
-async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) -> Result<Rows, String> {
+async fn fetch(
+    connection: &mut PgConnection,
+    settings: Vec<String>,
+    statement: &str,
+    rows_max: usize,
+) -> Result<Rows, String> {
+    for setting in settings {
+        sqlx::raw_sql(AssertSqlSafe(setting)).execute(&mut *connection).await.map_err(describe)?;
+    }
     // Prepare first. That rejects multiple statements, and gives the column names even if there are no rows.
     let prepared = (&mut *connection).prepare(AssertSqlSafe(statement.to_owned()).into_sql_str()).await;
     let prepared = prepared.map_err(describe)?;

@@ -307,6 +307,12 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
         app.expect("audit tail --tenant vinh -o json", 0, &["query: SELECT count(*), max(?), ?(name = ?)"])?;
     ensure!(!audited.contains("Secret Name"));
 
+    app.expect(&format!("group config set {GROUP} timezone=Asia/Tokyo datestyle=ISO,DMY"), 0, &[])?;
+    let dates = "SELECT '2027-01-08 20:00+00'::timestamptz::date AS a, '01/02/2020'::date AS b";
+    let (_, out, err) = reeve(app, "query --tenant vinh --csv", &[dates])?;
+    ensure!(out == "tenant,a,b\nvinh,2027-01-09,2020-02-01\n", "{out}{err}");
+    app.expect(&format!("group config set {GROUP} timezone=UTC datestyle=ISO,MDY"), 0, &[])?;
+
     // Only hue has this table.
     let (code, out, err) = reeve(app, "query --all", &["SELECT note FROM lab.result"])?;
     ensure!(code == Some(1) && out.contains("hue") && err.contains("vinh: ") && err.contains("1 of 2"));

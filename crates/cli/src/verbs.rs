@@ -90,7 +90,11 @@ pub const VERBS: &[Verb] = &[
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM).accepts(&[Kind::BackupLoss, Kind::AuditLoss]),
     verb("tenant export", Changes, ITEM).reason(),
-    verb("tenant import", Changes, ITEM).accepts(&[Kind::DataLoss, Kind::UnknownTimeZone]),
+    verb("tenant import", Changes, ITEM).accepts(&[
+        Kind::DataLoss,
+        Kind::UnknownTimeZone,
+        Kind::OtherSettings,
+    ]),
     verb("tenant adopt", Changes, LIST).reason(),
     verb("tenant seal", Destroys, LIST).reason(),
     verb("tenant release", Destroys, LIST).reason(),

@@ -24,6 +24,13 @@ pub const COMPARED: [(&str, &str); 14] = [
     ("transform_null_equals", "off"),
 ];
 
+/// Whether this is the value of a compared setting on a server that Reeve runs, unless its group sets another.
+pub fn is_default(name: &str, value: &str) -> bool {
+    COMPARED
+        .into_iter()
+        .any(|(known, default)| known == name && normalized(name, value) == normalized(name, default))
+}
+
 /// Describes the settings whose values the move would change for this tenant. A setting of the tenant's database or
 /// of its channel moves with the tenant, so the groups' values of it do not matter.
 pub(super) fn changes(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {

@@ -49,6 +49,8 @@ pub struct Dump {
     /// The time zone of a live source's sessions, and whether it is the importing role's own. No dump records the
     /// server's setting.
     time_zone: Option<(String, bool)>,
+    /// A live source's other settings that change what SQL means.
+    settings: Vec<crate::pg_dump::ServerSetting>,
     /// Identifies a live source, whichever address leads to it.
     pub source_id: Option<String>,
     /// Whether this import follows the source. It then restores the replica identities itself, at the switch.
@@ -119,7 +121,15 @@ impl Dump {
 
     fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
         let history = BTreeMap::new();
-        Dump { entries, rows, history, time_zone: None, source_id: None, is_followed: false }
+        Dump {
+            entries,
+            rows,
+            history,
+            time_zone: None,
+            settings: Vec::new(),
+            source_id: None,
+            is_followed: false,
+        }
     }
 
     pub fn has_large_objects(&self) -> bool {

@@ -45,6 +45,7 @@ impl Dump {
         dump.is_followed = snapshot.is_some();
         if from.contains("://") {
             dump.time_zone = pg_dump::time_zone(from);
+            dump.settings = pg_dump::settings(from);
             dump.source_id = pg_dump::source_id(from);
         }
         let again = |tables: Vec<(&str, &str)>| match from.contains("://") {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use reeve_database::online::source;
+use reeve_domain::relocation::server_settings;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::locale;
 use reeve_schema::lexer::Class;
@@ -11,6 +12,7 @@ use super::Dump;
 use super::names::quoted;
 use super::script::Words;
 use super::toc::Entry;
+use crate::pg_dump::ServerSetting;
 
 const NAMED_MAX: usize = 5;
 
@@ -22,6 +24,8 @@ pub struct Properties {
     pub warnings: Vec<String>,
     /// The source's sessions may have had another time zone than the tenant gets, and the user has chosen none.
     pub is_time_zone_unknown: bool,
+    /// The source's settings that change what SQL means and that a tenant cannot have, as `name = 'value'`.
+    pub lost_settings: Vec<String>,
     /// The time zones that the dump sets for single roles.
     role_zones: Vec<String>,
 }
@@ -54,6 +58,11 @@ impl Properties {
                 ));
             }
         }
+        for setting in &dump.settings {
+            if !settings.iter().any(|(name, _)| name.eq_ignore_ascii_case(&setting.name)) {
+                found.keep(setting);
+            }
+        }
         for (name, value) in settings {
             match value.as_str() {
                 "" => found.settings.remove(&name.to_ascii_lowercase()),
@@ -76,6 +85,26 @@ impl Properties {
         }
         found.name_what_is_left_out(&dump.entries);
         found
+    }
+
+    /// Keeps a setting of the source's server. Even Reeve's default is kept, because the tenant's group is not chosen
+    /// yet, and may have another value.
+    fn keep(&mut self, setting: &ServerSetting) {
+        let ServerSetting { name, value, .. } = setting;
+        if database_settings::check(name, value).is_ok() {
+            let kept = self.settings.entry(name.clone()).or_insert_with(|| value.clone()).clone();
+            if setting.is_of_role {
+                self.warn(&format!(
+                    "the importing role has its own {name}, {value}, and the tenant gets {kept}; to choose \
+                     another, pass --database-setting {name}=VALUE"
+                ));
+            }
+        } else if !server_settings::is_default(name, value) {
+            match setting.is_initial_locale {
+                true => self.warn(&format!("{name} = '{value}' is not kept; the tenant gets its group's")),
+                false => self.lost_settings.push(format!("{name} = '{value}'")),
+            }
+        }
     }
 
     fn read_locale(&mut self, create: &Words<'_>) {

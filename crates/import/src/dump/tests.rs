@@ -315,6 +315,28 @@ fn only_a_default_that_stores_the_local_time_depends_on_the_time_zone() {
 }
 
 #[test]
+fn a_servers_setting_is_kept_or_reported_as_lost() {
+    let settings = [
+        ("datestyle", "ISO, DMY", false),
+        ("intervalstyle", "iso_8601", false),
+        ("lc_monetary", "ja_JP.UTF-8", false),
+        ("lc_numeric", "C.UTF-8", false),
+        ("lc_time", "en_US.UTF-8", true),
+    ];
+    let settings = settings.map(|(name, value, is_initial_locale)| crate::pg_dump::ServerSetting {
+        name: name.to_owned(),
+        value: value.to_owned(),
+        is_of_role: false,
+        is_initial_locale,
+    });
+    let dump = Dump { settings: settings.to_vec(), ..Dump::of_path(&fixture("9.6.sql"), None).unwrap() };
+    let found = Properties::of(&dump, None, &[("IntervalStyle".to_owned(), "postgres".to_owned())]);
+    assert_eq!(found.settings["datestyle"], "ISO, DMY");
+    assert_eq!(found.settings["intervalstyle"], "postgres");
+    assert_eq!(found.lost_settings, ["lc_monetary = 'ja_JP.UTF-8'"]);
+}
+
+#[test]
 fn the_importing_roles_time_zone_is_kept_and_named() {
     let time_zone = Some(("America/Lima".to_owned(), true));
     let found =

@@ -271,6 +271,16 @@ impl Import {
         if properties.is_time_zone_unknown {
             self.check_time_zone(&dump.local_time_defaults(&history_table(channel)), session)?;
         }
+        if !properties.lost_settings.is_empty() {
+            let found = Kind::OtherSettings.because(format!(
+                "the source has {}, but {} would get its group's values",
+                properties.lost_settings.join(", "),
+                self.create.slug
+            ));
+            session
+                .check_consequences(&[found], self.create.trial.dry_run)
+                .map_err(|failure| self.refused(failure))?;
+        }
         if dump.has_large_objects() {
             check_large_objects(session, self.create.channel())
                 .await

@@ -112,7 +112,7 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
         results.add(&tenant.slug, outcome);
     }
     match args.csv {
-        true => session.put_document(results.csv()?)?,
+        true => session.put_document(results.csv())?,
         false => session.print(&results)?,
     }
     for failed in &results.failed {

@@ -6,7 +6,6 @@ use serde_json::{Map, Value};
 use unicode_normalization::UnicodeNormalization;
 
 use super::execute::{Column, Kind, Rows};
-use crate::failure::Failure;
 use crate::output::{self, Page, Show, printable, table};
 
 const TENANT: &str = "tenant";
@@ -76,22 +75,27 @@ impl Results {
         objects.collect()
     }
 
-    pub(super) fn csv(&self) -> Result<String, Failure> {
-        let failed = |error: &dyn std::fmt::Display| {
-            Failure::error("the rows cannot be written as CSV", error.to_string())
-        };
-        let mut writer = csv::Writer::from_writer(Vec::new());
-        let headings = self.headings();
-        let headings = headings.iter().map(|name| as_text(Kind::Text, name));
-        writer.write_record(headings).map_err(|error| failed(&error))?;
+    /// As in PostgreSQL's CSV, NULL is an empty cell, and an empty text is `""`.
+    pub(super) fn csv(&self) -> String {
+        let headings: Vec<String> = self.headings().iter().map(|name| csv_cell(Kind::Text, name)).collect();
+        let mut text = headings.join(",") + "\n";
         for (tenant, row) in &self.rows {
-            let cells = self.columns.iter().zip(row);
-            let cells = cells.map(|(column, cell)| as_text(column.kind, cell.as_deref().unwrap_or_default()));
-            let record = std::iter::once(tenant.clone()).chain(cells);
-            writer.write_record(record).map_err(|error| failed(&error))?;
+            text.push_str(tenant);
+            for (column, cell) in self.columns.iter().zip(row) {
+                text.push(',');
+                text.extend(cell.as_deref().map(|cell| csv_cell(column.kind, cell)));
+            }
+            text.push('\n');
         }
-        let bytes = writer.into_inner().map_err(|error| failed(&error))?;
-        String::from_utf8(bytes).map_err(|error| failed(&error))
+        text
+    }
+}
+
+fn csv_cell(kind: Kind, cell: &str) -> String {
+    let text = as_text(kind, cell);
+    match text.is_empty() || text.contains([',', '"', '\n', '\r']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text,
     }
 }
 
@@ -179,6 +183,14 @@ mod tests {
     }
 
     #[test]
+    fn csv_tells_an_empty_text_from_null() {
+        let columns = ["a", "b", "c,d"].map(|name| (name, Kind::Text));
+        let mut results = Results::default();
+        results.add("t", rows(&columns, &[Some(""), None, Some("x\"\ny")], 1));
+        assert_eq!(results.csv(), "tenant,a,b,\"c,d\"\nt,\"\",,\"x\"\"\ny\"\n");
+    }
+
+    #[test]
     fn only_tenants_with_the_same_columns_are_combined() {
         let columns = [("tenant", Kind::Text), ("n", Kind::Integer), ("n", Kind::Boolean)];
         let mut results = Results::default();
@@ -197,7 +209,7 @@ mod tests {
                 {"tenant": "c", "tenant_2": null, "n": null, "n_2": null},
             ])
         );
-        assert_eq!(results.csv().unwrap(), "tenant,tenant_2,n,n_2\nb,x\u{1b}[2J,-1,t\nc,,,\n");
+        assert_eq!(results.csv(), "tenant,tenant_2,n,n_2\nb,x\u{1b}[2J,-1,t\nc,,,\n");
         let table = results.table();
         assert!(table.contains("NULL") && !table.contains('\u{1b}'), "{table}");
     }

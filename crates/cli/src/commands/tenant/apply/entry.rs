@@ -165,7 +165,9 @@ impl Entry {
 fn setting_value(text: &str) -> Result<Setting, String> {
     match setting::value(without_zero_fraction(text)) {
         number @ Setting::Int(_) => setting::exact(number),
-        _ if is_formatted_number(text) => Err(format!("{text} is not a plain whole number; {QUOTE}")),
+        _ if is_formatted_number(text) && !is_plain_decimal(text) => {
+            Err(format!("{text} is not a plain whole number; {QUOTE}"))
+        }
         _ => Ok(setting::value(text)),
     }
 }
@@ -190,6 +192,15 @@ fn is_formatted_number(text: &str) -> bool {
     is_formatted && parts.into_iter().chain(exponent).all(is_digits)
 }
 
+/// Whether a formatted number is a decimal such as `0.5`, which is stored as text. `1.500` is not, because its dot can
+/// separate thousands.
+fn is_plain_decimal(text: &str) -> bool {
+    text.trim_start_matches('-').split_once('.').is_some_and(|(whole, fraction)| {
+        whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit())
+            && (fraction.len() != 3 || whole == "0")
+    })
+}
+
 fn type_name(setting: &Setting) -> &'static str {
     match setting {
         Setting::Bool(_) => "a boolean",
@@ -212,4 +223,19 @@ fn items(cell: Cell, spaces_separate: bool) -> Vec<String> {
     };
     let items = items.into_iter().map(trim).filter(|item| !item.is_empty());
     items.map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decimal_is_text_unless_it_can_be_a_formatted_whole_number() {
+        for text in ["0.5", "-12.75", "0.125", "1.10"] {
+            assert_eq!(setting_value(text), Ok(Setting::Text(text.to_owned())));
+        }
+        for text in ["1.500", "0,5", "1,900.50", "1.9E+03"] {
+            assert!(setting_value(text).is_err(), "{text}");
+        }
+    }
 }

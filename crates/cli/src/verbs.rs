@@ -75,7 +75,7 @@ pub const VERBS: &[Verb] = &[
         .aliases(&["rm", "remove"])
         .reason()
         .accepts(&[Kind::NoBackup, Kind::DataLoss]),
-    verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema]),
+    verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
     verb("tenant reclaim", Changes, ITEM).reason(),
     verb("tenant erase", Destroys, ITEM).reason().accepts(&[Kind::CopiesRemain, Kind::RowsRemain]),
     verb("tenant erasure", Reads, ITEM),
@@ -86,6 +86,7 @@ pub const VERBS: &[Verb] = &[
         Kind::Offline,
         Kind::NoPitr,
         Kind::OlderSchema,
+        Kind::OtherSettings,
     ]),
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM).accepts(&[Kind::BackupLoss, Kind::AuditLoss]),
@@ -132,10 +133,10 @@ pub const VERBS: &[Verb] = &[
         .aliases(&["delete", "remove"])
         .reason()
         .accepts(&[Kind::StoreInUse]),
-    verb("restore", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema]),
+    verb("restore", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
     verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema]),
     verb("restore discard", Destroys, ITEM).reason(),
-    verb("recover", Changes, LIST),
+    verb("recover", Changes, LIST).accepts(&[Kind::OtherSettings]),
     verb("mask init", Reads, ITEM).reason(),
     verb("mask check", Reads, ITEM).reason(),
     verb("cdc create", Changes, ITEM).reason(),
@@ -194,7 +195,7 @@ pub const VERBS: &[Verb] = &[
         Kind::OtherSettings,
     ]),
     verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
-    verb("group recover", Destroys, LIST).reason(),
+    verb("group recover", Destroys, LIST).reason().accepts(&[Kind::OtherSettings]),
     verb("group progress", Reads, BASIC),
     verb("group cancel", Changes, BASIC),
     verb("region ls", Reads, NAMED_LIST).aliases(&["list"]),

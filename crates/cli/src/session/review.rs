@@ -34,6 +34,12 @@ impl Session {
         Ok(())
     }
 
+    /// This session, which also accepts this kind of consequence.
+    pub fn accepting(mut self, kind: Kind) -> Session {
+        self.globals.accepted.insert(kind);
+        self
+    }
+
     /// What this run's dry runs have found since the last call. `None` if they have found nothing.
     pub fn take_review(&self) -> Option<ReviewView> {
         // A part prints no result, so it leaves the review to the whole run.

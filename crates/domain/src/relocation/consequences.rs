@@ -24,7 +24,7 @@ pub fn of_move(state: &State, order: &move_tenant::Start) -> Vec<Consequence> {
     of_moves(state, &tenants, order.to.as_ref(), order.options)
 }
 
-/// The consequences of all moves of a drain or an upgrade.
+/// The consequences of a recovery, or of all moves of a drain or an upgrade.
 pub fn of_evacuation(state: &State, order: &evacuation::Start) -> Vec<Consequence> {
     let mut tenants = evacuation::selected_tenants(state, order).unwrap_or_default();
     tenants.retain(|tenant| tenant.placement.group == order.group);
@@ -35,8 +35,27 @@ pub fn of_evacuation(state: &State, order: &evacuation::Start) -> Vec<Consequenc
             found.retain(|one| one.kind != Kind::MajorUpgrade);
             found
         }
-        Plan::Upgrade(_) | Plan::Recover(_) => Vec::new(),
+        Plan::Upgrade(_) => Vec::new(),
+        Plan::Recover(recovery) => of_recovery(state, &tenants, &order.group, &recovery.to),
     }
+}
+
+fn of_recovery(state: &State, tenants: &[&Tenant], from: &Name, to: &Name) -> Vec<Consequence> {
+    let (Ok(from), Ok(to)) = (state.group(from), state.group(to)) else {
+        return Vec::new();
+    };
+    let mut affected: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for tenant in tenants {
+        if let Some(why) = other_settings(state, tenant, from, to) {
+            affected.entry(why).or_default().push(tenant.slug.as_str());
+        }
+    }
+    let named = affected.into_iter().map(|(why, slugs)| format!("{}: {why}", some_names(slugs)));
+    named.map(|text| Kind::OtherSettings.because(text)).collect()
+}
+
+fn other_settings(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {
+    server_settings::changes(state, tenant, from, to).or_else(|| server_settings::unknown(state, from, to))
 }
 
 /// The consequences of a move back. Empty if the tenant cannot move back.
@@ -54,6 +73,7 @@ pub fn of_move_back(state: &State, id: &TenantId) -> Vec<Consequence> {
         (Kind::DataLoss, Some(loss)),
         (Kind::Offline, is_in_use(tenant).then_some(outage)),
         (Kind::NoPitr, lost_recovery(state, from, to)),
+        (Kind::OtherSettings, other_settings(state, tenant, from, to)),
     ];
     all.into_iter()
         .filter_map(|(kind, why)| Some(kind.because(format!("{}: {}", tenant.slug, why?))))

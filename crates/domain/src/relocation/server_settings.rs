@@ -5,6 +5,8 @@ use crate::group::Group;
 use crate::group::config::SettingState;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
+use crate::tenant::database_settings::DatabaseSettings;
+use crate::values::Name;
 
 /// The settings that are compared, each with its default on a server that Reeve runs.
 pub const COMPARED: [(&str, &str); 14] = [
@@ -34,11 +36,22 @@ pub fn is_default(name: &str, value: &str) -> bool {
 /// Describes the settings whose values the move would change for this tenant. A setting of the tenant's database or
 /// of its channel moves with the tenant, so the groups' values of it do not matter.
 pub(super) fn changes(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {
+    changes_for(state, &tenant.schema.channel, state.database_settings.get(&tenant.id), from, to)
+}
+
+/// Like [`changes`], for a tenant that does not exist yet.
+pub(crate) fn changes_for(
+    state: &State,
+    channel: &Name,
+    own: Option<&DatabaseSettings>,
+    from: &Group,
+    to: &Group,
+) -> Option<String> {
     if state.cluster.version < RELEASE_0_5 {
         return None;
     }
-    let channel = state.schemas.get(&tenant.schema.channel).and_then(|channel| channel.options());
-    let own = [state.database_settings.get(&tenant.id), channel.map(|options| &options.database_settings)];
+    let channel = state.schemas.get(channel).and_then(|channel| channel.options());
+    let own = [own, channel.map(|options| &options.database_settings)];
     let changed = COMPARED.into_iter().filter_map(|(name, default)| {
         let (old, new) = (value(state, from, name, default)?, value(state, to, name, default)?);
         let is_kept = old == new
@@ -51,7 +64,7 @@ pub(super) fn changes(state: &State, tenant: &Tenant, from: &Group, to: &Group) 
 }
 
 /// Says so if the settings of one of the groups are not known, and therefore cannot be compared.
-pub(super) fn unknown(state: &State, from: &Group, to: &Group) -> Option<String> {
+pub(crate) fn unknown(state: &State, from: &Group, to: &Group) -> Option<String> {
     let is_unknown = |group: &&Group| {
         state.cluster.version >= RELEASE_0_5
             && COMPARED.into_iter().any(|(name, default)| value(state, group, name, default).is_none())

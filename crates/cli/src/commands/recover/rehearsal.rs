@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
+use reeve_domain::consequence::Kind;
 
 use super::check::{self, Purpose};
 use super::report::Report;
@@ -65,6 +66,8 @@ async fn recover(
     let takeover = Takeover::Rehearsal { scratch_url: format!("file://{}", scratch.display()) };
     let mut progress = restore_registry(source, machine, &args.admin, checked.postgres, &takeover, session)?;
     let admin = start_registry(None, machine, &progress, session).await?;
+    // No application uses a rehearsal's tenants, and the report names the groups that have settings.
+    let admin = admin.accepting(Kind::OtherSettings);
     let recovered = groups::recover(machine, &mut progress, BTreeSet::new(), &admin).await?;
     Ok(Report::rehearsal(&progress, &recovered))
 }

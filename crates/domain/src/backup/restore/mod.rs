@@ -15,6 +15,7 @@ pub mod differences;
 pub(crate) mod interrupted;
 pub mod older_schema;
 pub(crate) mod onboarding;
+pub mod placement;
 pub mod reclaim;
 pub mod sequences;
 pub mod window;
@@ -323,7 +324,15 @@ pub(super) fn into_new_tenant(
         }
         _ => None,
     };
-    tenant::reserve(state, at, create, fallback.as_ref())?;
+    let chosen = match &restore.purpose {
+        Purpose::NewTenant(Some(original)) => placement::choose(state, &create, original, false),
+        Purpose::Undelete(original) => placement::choose(state, &create, original, true),
+        _ => None,
+    };
+    match chosen {
+        Some(group) => tenant::reserve_on(state, at, create, group)?,
+        None => tenant::reserve(state, at, create, fallback.as_ref())?,
+    }
     match &restore.purpose {
         Purpose::NewTenant(Some(_)) => mask::copy::mark(state, &tenant),
         Purpose::Undelete(original) if state.migrations.leaves_out(original) => {

@@ -1,7 +1,9 @@
 //! Tests that a move has no consequence, such as an outage or another time zone, unless the operator allows it.
 
 use reeve_domain::backup::Command as Backup;
+use reeve_domain::backup::deleted::Undelete;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::placement;
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::consequence::Consequence;
 use reeve_domain::group::ReportMember;
@@ -16,7 +18,7 @@ use reeve_domain::{Command, OperationId, Refusal};
 
 use super::evacuation::{finish, start};
 use super::online::order;
-use crate::backup::fixture::{announce, assert_refused, cluster, tenant};
+use crate::backup::fixture::{announce, assert_refused, cluster, identity, tenant};
 use crate::backup::wal_archive::archiving;
 use crate::fixture::config::configure;
 use crate::fixture::{TestCluster, external, name};
@@ -262,4 +264,35 @@ fn a_move_back_loses_writes_and_is_an_outage_unless_the_tenant_is_suspended() {
     assert_eq!(of(&world), ["data_loss", "offline"]);
     suspend(&mut world);
     assert_eq!(of(&world), ["data_loss"]);
+    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    assert_eq!(of(&world), ["data_loss", "other_settings"]);
+}
+
+#[test]
+fn a_recovery_on_a_group_with_other_settings_is_a_consequence() {
+    let mut world = archiving();
+    let recovery =
+        evacuation::Recovery { to: name("vn-2"), method: evacuation::Method::Backup, micros: None };
+    let order = evacuation_order(Plan::Recover(recovery), Options::default());
+    assert!(consequences::of_evacuation(&world.state, &order).is_empty());
+    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    assert_eq!(kinds(consequences::of_evacuation(&world.state, &order)), ["other_settings"]);
+}
+
+#[test]
+fn an_undeleted_tenant_returns_to_its_group_or_other_settings_are_a_consequence() {
+    let mut world = archiving();
+    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    let deletion = world.start_delete(1, false).unwrap();
+    assert_eq!(world.finish(&deletion), Status::Done);
+    let order = Undelete { tenant: tenant(1), identity: identity(70), accept_differences: Accept::Nothing };
+    let undelete = Backup::Undelete(Box::new(order));
+    assert!(placement::consequences(&world.state, &undelete).is_empty());
+
+    let mut cordoned = world.state.clone();
+    cordoned.cordoned.insert(name("vn-1"));
+    assert_eq!(kinds(placement::consequences(&cordoned, &undelete)), ["other_settings"]);
+
+    world.backup(undelete).unwrap();
+    assert_eq!(world.state.tenants[&tenant(70)].placement.group, name("vn-1"));
 }

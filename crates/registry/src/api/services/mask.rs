@@ -49,7 +49,8 @@ impl MaskService for BackupHandler {
             mask: Some(mask),
             lifetime_ms,
         }));
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::CloneMaskedResponse { operation }))
     }
 

@@ -65,15 +65,17 @@ pub(super) async fn recover(
     policy::decide(&state, &call.caller, call.action(), None)?;
     parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
     let tenants = find_tenants(&state, &wire.tenants)?;
-    let command = Command::Evacuate(Start {
+    let order = Start {
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Recover(recovery),
         options: None,
         measured_bytes: BTreeMap::new(),
         tenants,
-    });
-    let evacuation = propose(ctx, call, &group, intent(command, key), wire.validate_only).await?;
+    };
+    let found = consequences::of_evacuation(&state, &order);
+    let intent = intent(Command::Evacuate(order), key).with_consequences(found);
+    let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::RecoverGroupResponse { evacuation })
 }
 

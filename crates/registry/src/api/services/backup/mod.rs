@@ -18,7 +18,7 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::audit;
 use reeve_domain::backup::mask::copy::MakeCopy;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::restore::older_schema;
+use reeve_domain::backup::restore::{older_schema, placement};
 use reeve_domain::backup::retention::{expire, remove, shortened};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
 use reeve_domain::backup::wal_archive::drill;
@@ -405,7 +405,8 @@ impl BackupService for BackupHandler {
             None => Command::Clone(Box::new(clone)),
             Some(_) => Command::MakeCopy(Box::new(MakeCopy { clone, mask: None, lifetime_ms })),
         };
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let intent = self.checking_schema(&call, command, key).await?;
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::CloneTenantResponse { operation }))
     }
 
@@ -586,7 +587,7 @@ impl BackupHandler {
         self.start_intent(call, permit, intent(command, key), validate_only).await
     }
 
-    async fn start_intent(
+    pub(super) async fn start_intent(
         &self,
         call: &AdmittedCall,
         permit: Permit,
@@ -600,7 +601,7 @@ impl BackupHandler {
         Ok(operation.map(|operation| liveness.operation(&operation)))
     }
 
-    /// The intent of a command that may give a tenant an older schema version, with that consequence.
+    /// The intent of a command that may give a tenant an older schema version or other settings, with those consequences.
     pub(super) async fn checking_schema(
         &self,
         call: &AdmittedCall,
@@ -609,7 +610,8 @@ impl BackupHandler {
     ) -> Result<Intent, Status> {
         let state = self.ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let found = older_schema::consequences(&state, &command);
-        Ok(intent(command, key).with_consequences(found))
+        let settings = placement::consequences(&state, &command);
+        Ok(intent(command, key).with_consequences(found).with_consequences(settings))
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {

@@ -1,0 +1,58 @@
+//! Chooses the group of an undeleted tenant or a copy, so that its SQL keeps its meaning where that is possible.
+
+use crate::backup::Command;
+use crate::backup::deleted::{self, Profile};
+use crate::cluster::version::RELEASE_0_5;
+use crate::consequence::{Consequence, Kind};
+use crate::group::{self, Group};
+use crate::ids::TenantId;
+use crate::machine::state::State;
+use crate::relocation::server_settings;
+use crate::tenant::Create;
+use crate::values::Name;
+
+/// The consequence of an undelete or a copy whose group has other settings than the original's. Empty for other commands.
+pub fn consequences(state: &State, command: &Command) -> Vec<Consequence> {
+    Vec::from_iter(find(state, command))
+}
+
+fn find(state: &State, command: &Command) -> Option<Consequence> {
+    let (original, identity, copy) = match command {
+        Command::Undelete(order) => (&order.tenant, &order.identity, None),
+        Command::Clone(order) => (&order.original, &order.identity, Some(&order.slug)),
+        Command::MakeCopy(order) => (&order.clone.original, &order.clone.identity, Some(&order.clone.slug)),
+        _ => return None,
+    };
+    let mut create = Profile::of(state, original).ok()?.into_create(identity.clone());
+    create.encrypted = state.encryption.tenants.contains(original);
+    let from = last_group(state, original)?;
+    let to = choose(state, &create, original, copy.is_none()).filter(|name| *name != from.name)?;
+    let to = state.groups.get(&to)?;
+    let why = changes(state, &create, from, to).or_else(|| server_settings::unknown(state, from, to))?;
+    Some(Kind::OtherSettings.because(format!("{}: {why}", copy.unwrap_or(&create.slug))))
+}
+
+/// An undeleted tenant returns to its last group if it can. Otherwise, and for a copy, the usual choice holds, unless
+/// it changes a setting and a group in the original's region does not. `None` if the usual placement must decide.
+pub(super) fn choose(state: &State, create: &Create, original: &TenantId, is_undelete: bool) -> Option<Name> {
+    let last = last_group(state, original).filter(|_| state.cluster.version >= RELEASE_0_5)?;
+    let differs = |to: &Group| changes(state, create, last, to).is_some();
+    let is_return = |to: &Group| is_undelete && to.name == last.name;
+    let usual = group::place(state, create.regions.first()?, create).ok();
+    let near = group::place_preferring(state, &last.region, create, |to| (!is_return(to), differs(to)));
+    let near = near.ok().filter(|_| create.regions.contains(&last.region));
+    let chosen = match (usual, near) {
+        (Some(usual), Some(near)) if is_return(near) || (differs(usual) && !differs(near)) => near,
+        _ => usual.or(near)?,
+    };
+    Some(chosen.name.clone())
+}
+
+fn last_group<'a>(state: &'a State, id: &TenantId) -> Option<&'a Group> {
+    let placed = state.tenants.get(id).map(|tenant| &tenant.placement.group);
+    state.groups.get(placed.or_else(|| deleted::get(state, id).map(|deleted| &deleted.group))?)
+}
+
+fn changes(state: &State, create: &Create, from: &Group, to: &Group) -> Option<String> {
+    server_settings::changes_for(state, &create.channel, Some(&create.database_settings), from, to)
+}

@@ -40,6 +40,7 @@ async fn a_latin1_database_is_imported_from_postgresql_13_with_md5_and_a_passwor
     command.env("PGPASSFILE", file);
     no_write_is_lost(&app, &old, command).await?;
     ensure!(old.sql(DATABASE, "SELECT pubname FROM pg_publication")? == "theirs");
+    app.expect("tenant get acme -o json", 0, &["SQL, DMY"])?;
     drop(app);
     fleet.shutdown().await
 }

@@ -6,8 +6,10 @@ use reeve_database::Error;
 use reeve_database::identifiers::Ident;
 use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::Ledger;
+use reeve_database::schema::privileges::review::Review;
 use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, pending, privileges, templates};
+use reeve_domain::schema::migration::trial;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_schema::Migration;
 use sha2::{Digest, Sha256};
@@ -110,8 +112,13 @@ async fn apply_versions(
     let pending = pending::up_to(channel, &applied, target as u32);
     let files = pending.iter().map(|file| file.migration);
     let [repeatables, seeds] = channel.unversioned(target as u32);
-    let files = files.chain(repeatables).chain(seeds);
-    let mut runner = runner(context, session, channel, files.collect()).await?;
+    let files: Vec<&Migration> = files.chain(repeatables).chain(seeds).collect();
+    let mut review = None;
+    if trial::is_copy(&context.tenant.channel) {
+        privileges::prepare(context.hosting.server(), session, &context.tenant.id, &channel.setup).await?;
+        review = Review::begin(session, &channel.setup).await?;
+    }
+    let mut runner = runner(context, session, channel, files.clone()).await?;
     begin(&mut runner, &ledger, channel).await?;
     for (done, file) in (1..).zip(&pending) {
         runner.defers_flush = done < pending.len();
@@ -122,6 +129,10 @@ async fn apply_versions(
     let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
+    if let Some(review) = review {
+        let files: Vec<&Migration> = channel.bootstrap.iter().chain(files).collect();
+        review.finish(session, Some(files)).await?;
+    }
     progress.warnings =
         audited_tables::settle(context.hosting.server(), session, &channel.setup, is_newest).await?;
     Ok(Some(progress))

@@ -17,6 +17,7 @@ use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
 use reeve_database::schema::data_loss::{self, Inventory};
 use reeve_database::schema::ledger::{self, Ledger};
+use reeve_database::schema::privileges::review::Review;
 use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::schema::migration::rollout::NO_RUNNER;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -104,6 +105,12 @@ async fn migrate(
         0 => Some(Inventory::read(hosting.server(), tenant).await?),
         _ => None,
     };
+    let mut review = None;
+    if before.is_some() {
+        let mut session = migrator::open(hosting.server(), tenant).await?;
+        let begun = Review::begin(&mut session, &channel.setup).await;
+        review = migration_role::close(hosting, tenant, session, begun).await?;
+    }
     let sessions = match lend_login(context, order, &mut tunnel).await {
         Ok(sessions) => sessions,
         Err(error) => {
@@ -113,6 +120,11 @@ async fn migrate(
     };
     context.progress.note("checking");
     grant(context, channel).await?;
+    if let Some(review) = review {
+        let mut session = migrator::open(hosting.server(), tenant).await?;
+        let finished = review.finish(&mut session, None).await;
+        migration_role::close(hosting, tenant, session, finished).await?;
+    }
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
     privileges::verify(hosting.server(), tenant, &login, &channel.setup).await?;
     // If the isolation check reports a finding, fail permanently. Running the command again would not fix the finding.

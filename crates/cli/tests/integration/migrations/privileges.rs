@@ -31,6 +31,7 @@ async fn access_rules_in_migration_files_take_effect() -> Result<()> {
     all_of([
         revoked_stays_revoked(&fleet).await.context("revoked"),
         default_grants_open_nothing_that_is_closed(&fleet).await.context("default grants"),
+        a_push_stops_at_what_default_grants_would_open(&fleet).await.context("the review"),
         revoked_in_an_import(&fleet).await.context("an import"),
         only_stated_grants(&fleet).await.context("stated grants"),
         older_tenants_wait_for_an_operator(&fleet).await.context("an older tenant"),
@@ -91,6 +92,29 @@ async fn default_grants_open_nothing_that_is_closed(fleet: &Fleet) -> Result<()>
     let app = Channel::new(fleet, "notes", &[("1_note.sql", NOTE)]).await?;
     app.create("notes")?;
     expect_closed_notes(&app, "notes").await
+}
+
+async fn a_push_stops_at_what_default_grants_would_open(fleet: &Fleet) -> Result<()> {
+    let first = "CREATE TABLE ev AS SELECT 1 AS id; ALTER TABLE ev ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON ev USING (false);
+        CREATE VIEW evv AS TABLE ev; CREATE VIEW above AS TABLE evv; CREATE MATERIALIZED VIEW kept AS TABLE ev;
+        CREATE FUNCTION seen() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) FROM ev';
+        CREATE FUNCTION callable() RETURNS int SECURITY DEFINER LANGUAGE sql AS 'SELECT 1';
+        DO $$ BEGIN REVOKE ALL ON FUNCTION seen() FROM PUBLIC; END $$;";
+    let app = Channel::unpushed(fleet, "views").await?;
+    let found = ["through public.above, public.evv, public.kept.", "routine public.seen() is revoked"];
+    app.push_with(&[("1_a.sql", first)], "", 8, &found)?;
+    // Files that are stored already still build a tenant.
+    app.push(&[])?;
+    app.create("views")?;
+    let second = "ALTER VIEW evv SET (security_invoker = true); GRANT SELECT ON kept TO app;
+        REVOKE ALL ON ROUTINE seen FROM CURRENT_USER;";
+    app.push_with(&[("2_b.sql", second)], "--role app=application", 0, &[])?;
+    app.expect("tenant migrate views", 0, &[])?;
+    let seen = "SELECT concat((SELECT count(*) FROM above), (SELECT count(*) FROM kept), callable(), \
+        has_function_privilege('seen()', 'EXECUTE'))";
+    ensure!(app.as_application("views", seen).await? == "011f");
+    Ok(())
 }
 
 /// Adds a partition as the application. Checks that no partition is open, and which functions the application can call.

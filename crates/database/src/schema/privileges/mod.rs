@@ -8,6 +8,7 @@
 
 pub mod partitions;
 pub(crate) mod reader;
+pub mod review;
 
 use reeve_domain::TenantId;
 use reeve_schema::roles::{Role, TENANT};

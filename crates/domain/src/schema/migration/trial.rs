@@ -22,6 +22,11 @@ use crate::values::Name;
 /// Trying a push creates a scratch tenant and a copy of the channel. Both names begin with this prefix.
 pub const PREFIX: &str = "trial-";
 
+/// Whether a channel is the copy that a trial uses.
+pub fn is_copy(channel: &str) -> bool {
+    channel.strip_prefix(PREFIX).is_some_and(|id| id.len() == 12 && id.bytes().all(|c| c.is_ascii_hexdigit()))
+}
+
 const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
 const AFTER: [Goal; 5] =
     [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];

@@ -9,22 +9,13 @@ const ACCEPT_COMMENT: &str = "-- reeve:allow-current-user";
 
 /// Leaves out the files that `channel` already has, because their authors can no longer change them.
 pub(super) fn consequence(folder: &Folder, channel: &v1::SchemaChannel) -> Option<Consequence> {
-    let bootstrap = channel.options.iter().flat_map(|options| &options.bootstrap);
-    let stored = channel.versions.iter().chain(&channel.repeatables).chain(&channel.seeds);
-    let stored = stored.chain(&channel.baseline).chain(bootstrap);
-    let is_stored = |new: &Migration| {
-        let checksum = new.file.checksum();
-        let mut files = stored.clone().filter_map(|old| Some((&old.name, &old.file.as_ref()?.checksum)));
-        files.any(|(name, old)| *old == checksum || (*name == new.name && new.file.matches(old)))
-    };
-
     let mut places = Vec::new();
     for one in folder.bootstrap.iter().chain(&folder.versions).chain(&folder.repeatables).chain(&folder.seeds)
     {
         let noted = one.up.role_notes.iter().filter(|(_, note)| *note == RoleNote::UsesLoginName);
         let lines: Vec<u32> =
             noted.map(|(line, _)| *line).filter(|line| !is_accepted(&one.file, *line)).collect();
-        if !lines.is_empty() && !is_stored(one) {
+        if !lines.is_empty() && !is_stored(one, channel) {
             places.extend(lines.iter().map(|line| format!("{}:{line}", one.file.path)));
         }
     }
@@ -36,6 +27,16 @@ pub(super) fn consequence(folder: &Folder, channel: &v1::SchemaChannel) -> Optio
             some_names(&places)
         ))
     })
+}
+
+/// Whether the channel already has this file.
+pub(super) fn is_stored(new: &Migration, channel: &v1::SchemaChannel) -> bool {
+    let bootstrap = channel.options.iter().flat_map(|options| &options.bootstrap);
+    let stored = channel.versions.iter().chain(&channel.repeatables).chain(&channel.seeds);
+    let stored = stored.chain(&channel.baseline).chain(bootstrap);
+    let checksum = new.file.checksum();
+    let mut files = stored.filter_map(|old| Some((&old.name, &old.file.as_ref()?.checksum)));
+    files.any(|(name, old)| *old == checksum || (*name == new.name && new.file.matches(old)))
 }
 
 /// Whether the comments right above the line include [`ACCEPT_COMMENT`].

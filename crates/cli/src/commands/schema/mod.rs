@@ -4,6 +4,7 @@ mod current_user;
 mod drift;
 mod history;
 mod option_args;
+mod passwords;
 mod push;
 mod show;
 mod status;

@@ -142,7 +142,10 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     };
     let mut planned = upload::plan(session.api()?, channel, &folder, &options).await.map_err(not_pushed)?;
     if planned.plan.changed {
-        session.check_consequences(args.tool.secrets().as_slice(), args.trial.dry_run).map_err(not_pushed)?;
+        let secrets = Vec::from_iter(
+            args.tool.secrets().into_iter().chain(super::passwords::consequence(&folder, &before)),
+        );
+        session.check_consequences(&secrets, args.trial.dry_run).map_err(not_pushed)?;
         let added = &planned.plan.added_versions;
         let is_remapped = before.options.as_ref().is_none_or(|options| options.roles != merged.roles);
         super::warnings::about_roles(session, &folder, added, &merged, is_remapped).map_err(not_pushed)?;

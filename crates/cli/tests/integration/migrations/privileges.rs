@@ -111,6 +111,8 @@ async fn a_push_stops_at_what_default_grants_would_open(fleet: &Fleet) -> Result
         REVOKE ALL ON ROUTINE seen FROM CURRENT_USER;";
     app.push_with(&[("2_b.sql", second)], "--role app=application", 0, &[])?;
     app.expect("tenant migrate views", 0, &[])?;
+    let role = [("3_c.sql", "CREATE ROLE app LOGIN PASSWORD 'x';")];
+    app.push_with(&role, "", 4, &["3_c.sql", "--allow-secret"])?;
     let seen = "SELECT concat((SELECT count(*) FROM above), (SELECT count(*) FROM kept), callable(), \
         has_function_privilege('seen()', 'EXECUTE'))";
     ensure!(app.as_application("views", seen).await? == "011f");

@@ -234,7 +234,7 @@ pub const VERBS: &[Verb] = &[
     verb("allowed-host add", Changes, ITEM),
     verb("allowed-host ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("allowed-host rm", Destroys, ITEM).aliases(&["delete", "remove"]),
-    verb("secret rotate", Changes, ITEM),
+    verb("secret rotate", Changes, ITEM).accepts(&[Kind::StopsServices]),
     verb("secret age", Reads, LIST).columns(),
     verb("key ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("key rotate", Changes, ITEM).accepts(&[Kind::NoPitr]),

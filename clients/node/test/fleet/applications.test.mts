@@ -332,7 +332,7 @@ test("a rotation does not wait for a process that ended without close", async ()
   const mustNotWait = `require("node:child_process").spawnSync = () => process.reallyExit(9);`;
   await run(process.execPath, ["-e", `${program(mustNotWait)}.then(() => process.exit())`]);
   // It would wait ten minutes for a password that was not released.
-  await fleet.cli("secret", "rotate", "a", "--timeout=90s");
+  await fleet.cli("secret", "rotate", "a", "--timeout=90s", "--stop-services");
   assert.equal(
     await reeve.runAs(
       "a",

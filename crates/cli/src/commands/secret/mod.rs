@@ -32,7 +32,7 @@ enum Verb {
 /// Rotate a tenant's password, and disable the old one once clients have switched
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve secret rotate cho-ray\n  reeve secret rotate cho-ray --grace 1h --no-wait\n  reeve secret rotate cho-ray --leaked\n\nClients switch automatically. With --leaked, the old password is disabled at once and its sessions are terminated."
+    after_help = "Examples:\n  reeve secret rotate cho-ray\n  reeve secret rotate cho-ray --grace 1h --no-wait\n  reeve secret rotate cho-ray --leaked\n\nClients switch automatically, but a URL from `reeve url` stops working. With --leaked, the old password is disabled at once and its sessions are terminated."
 )]
 struct RotateArgs {
     /// The tenant's id or slug

@@ -250,7 +250,9 @@ fn an_open_psql_session_or_a_printed_url_does_not_delay_a_rotation(home: &Home) 
     let before = home.ok("url cho-ray")?;
     let session = Terminal::run(120, &mut home.command("psql cho-ray")?)?;
     session.wait_for("=> ")?;
-    home.ok("secret rotate cho-ray --grace 1h --timeout 2m")?;
+    fails(&mut home.command("secret rotate cho-ray")?, 4)?;
+    ensure!(succeeds(&mut psql_with(&before))? == "t");
+    home.ok("secret rotate cho-ray --grace 1h --timeout 2m --stop-services")?;
     fails(&mut psql_with(&before), 2)?;
     ensure!(succeeds(&mut psql_with(&home.ok("url cho-ray")?))? == "t");
     Ok(())

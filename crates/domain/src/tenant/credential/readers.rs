@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::role::{Role, Scope};
 use crate::cluster::version::RELEASE_0_5;
+use crate::consequence::{Consequence, Kind};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::tenant::Tenant;
@@ -65,6 +66,17 @@ pub(super) fn record(state: &mut State, at: Stamp, principal: &str, read: &Crede
 pub(crate) fn may_be_saved(state: &State, tenant: &Tenant) -> bool {
     state.readers.saved.contains_key(&tenant.id)
         || (has_unknown_readers(state, tenant) && !state.holders.contains_key(&tenant.id))
+}
+
+/// The consequence of rotating a password by hand. A leaked password has none, because the purpose of that rotation is
+/// to lock out whoever has a copy.
+pub fn rotation_consequence(state: &State, tenant: &Tenant, is_leaked: bool) -> Option<Consequence> {
+    (!is_leaked && state.readers.saved.contains_key(&tenant.id)).then(|| {
+        Kind::StopsServices.because(format!(
+            "the password of {} was handed out in a URL, and a program that uses that URL stops until it gets a new one",
+            tenant.slug
+        ))
+    })
 }
 
 pub(super) fn has_revoked_reader(state: &State, tenant: &TenantId) -> bool {

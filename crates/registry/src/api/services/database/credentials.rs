@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::tenant::credential::Rotate;
+use reeve_domain::tenant::credential::{Rotate, readers};
 use reeve_domain::{Answer, Command, OperationId, TenantId};
 use reeve_proto::v1;
 use tonic::Status;
@@ -37,8 +37,9 @@ pub(crate) async fn rotate(
     let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let etag = parse::etag("etag", wire.etag)?;
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
-    let state = ctx.state();
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let known = state.tenants.get(&tenant).ok_or_else(|| status::no_tenant(tenant.as_str()))?;
+    let consequence = readers::rotation_consequence(&state, known, wire.leaked);
     let next = ctx.node.authority.next_credential(&tenant, &known.credential);
     let order = Rotate {
         next: next.map_err(|error| status::internal("encrypting a credential", &error))?,
@@ -49,7 +50,7 @@ pub(crate) async fn rotate(
         grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
         turn: scheduling,
     };
-    let intent = Intent::new(Command::RotateCredential(order)).once(key);
+    let intent = Intent::new(Command::RotateCredential(order)).once(key).with_consequences(consequence);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));

@@ -77,10 +77,10 @@ impl Review {
         let mut problems = Vec::new();
         if !views.is_empty() {
             problems.push(format!(
-                "automatic grants would let the application and read-only logins bypass row-level security through {}. \
-                 In a migration, apply the policies with ALTER VIEW ... SET (security_invoker = true), which a \
-                 materialized view cannot do; or show all rows with GRANT SELECT ON ... TO PUBLIC; or close it with \
-                 REVOKE ALL ON ... FROM CURRENT_USER. A file may also name the application's role in either statement",
+                "automatic grants would let the application bypass row-level security through {}. In a migration, \
+                 apply the policies with ALTER VIEW ... SET (security_invoker = true), which a materialized view \
+                 cannot do; or show all rows with GRANT SELECT ON ... TO PUBLIC; or grant or revoke the view for the \
+                 application's role",
                 some_names(views.iter().map(|view| &view.0))
             ));
         }

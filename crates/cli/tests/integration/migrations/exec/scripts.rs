@@ -46,6 +46,8 @@ fn bad_first_versions(app: &Channel<'_>) -> Result<()> {
     app.exec_script("1.0", "true", 8, &["never connected", "1.0 was not added"])?;
     let own_name = "psql -Xc 'CREATE TABLE setting AS SELECT current_user::text AS role'";
     app.exec_script("1.0", own_name, 8, &["one of its roles in setting"])?;
+    let revokes = r#"psql -Xc "CREATE FUNCTION f() RETURNS int SECURITY DEFINER RETURN 1; REVOKE ALL ON FUNCTION f FROM PUBLIC""#;
+    app.exec_script("1.0", revokes, 8, &["routine public.f() is revoked from PUBLIC"])?;
     app.expect("schema show code", 3, &[]).map(drop)
 }
 

@@ -188,7 +188,8 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
     let answer = session.api()?.access().revoke_principal(session.ask(request)).await;
     let answer = answer.map_err(|status| match stays(Failure::from(status)) {
         failure if failure.reason == Some(v1::ErrorReason::ConsequencesNotAccepted) => failure
-            .fix("hand over what must stay with --keep, or add the flag in parentheses; --dry-run lists everything"),
+            .fix("add the flag in parentheses, or hand over what must stay with --keep. A password that a revoked identity \
+             has read is rotated even so, and its URLs must be replaced. --dry-run lists everything"),
         failure => failure,
     })?;
     let would = format!("{id} would lose access immediately");

@@ -108,11 +108,15 @@ fn remaining(access: Access) -> v1::RemainingAccess {
         AccessKind::Password => Some("secret rotate"),
         AccessKind::JoinToken | AccessKind::Session | AccessKind::Login | AccessKind::Webhook => None,
     };
+    let confirm = match access.kind {
+        AccessKind::Person | AccessKind::Service => format!(" --confirm {}", access.id),
+        _ => String::new(),
+    };
     v1::RemainingAccess {
         kind: access.kind.as_str().to_owned(),
         role: convert::role(access.role).into(),
         expire_time: access.expires.map(time::timestamp),
-        revoke_command: verb.map(|verb| format!("reeve {verb} {}", access.id)).unwrap_or_default(),
+        revoke_command: verb.map(|verb| format!("reeve {verb} {}{confirm}", access.id)).unwrap_or_default(),
         id: access.id,
     }
 }

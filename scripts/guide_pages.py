@@ -61,7 +61,7 @@ FIRST_STEPS = (
     Page("docs/guides/connecting.md"),
     Page(
         "docs/guides/tenants.md",
-        prepare=("reeve context use dev", "reeve tenant delete cho-ray --confirm cho-ray"),
+        prepare=("reeve context use dev", "reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss"),
     ),
 )
 
@@ -98,7 +98,8 @@ TENANT_IN_USE = (
         },
         before={
             "--time 2026": "eventually can_restore_now",
-            "tenant undelete": "reeve tenant unhold cho-ray && reeve tenant delete cho-ray --confirm cho-ray",
+            "tenant undelete": "reeve tenant unhold cho-ray"
+            " && reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss",
             "--out cho-ray.dump": "rm cho-ray.dump",
         },
         # The CLI's tests run these against servers of their own. This fleet is not ten minutes old.

@@ -71,10 +71,11 @@ pub const VERBS: &[Verb] = &[
     verb("tenant set-channel", Changes, ITEM).reason(),
     verb("tenant suspend", Destroys, ITEM),
     verb("tenant resume", Changes, ITEM),
-    verb("tenant delete", Destroys, ITEM)
-        .aliases(&["rm", "remove"])
-        .reason()
-        .accepts(&[Kind::NoBackup, Kind::DataLoss]),
+    verb("tenant delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason().accepts(&[
+        Kind::NoBackup,
+        Kind::BackupLoss,
+        Kind::DataLoss,
+    ]),
     verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema]),
     verb("tenant reclaim", Changes, ITEM).reason(),
     verb("tenant erase", Destroys, ITEM).reason().accepts(&[Kind::CopiesRemain, Kind::RowsRemain]),

@@ -71,7 +71,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     let neighbour = app.back_up("vinh").await?;
     app.expect("tenant erase hue --confirm hue", 4, &["only a deleted tenant"])?;
     app.expect("tenant erasure hue", 3, &[])?;
-    app.expect("tenant delete hue --confirm hue --no-drill", 0, &[])?;
+    app.expect("tenant delete hue --confirm hue --no-drill --accept-backup-loss", 0, &[])?;
 
     let stores = [fleet.backup_dir("vn"), fleet.backup_dir("eu"), copy.into()];
     let folders = stores.each_ref().map(|store| store.join("tenants").join(id));

@@ -46,7 +46,7 @@ async fn an_imported_database_is_unchanged_by_moves_and_restores() -> Result<()>
     for command in [
         "tenant move live --to eu",
         "restore live --backup latest --confirm live",
-        "tenant delete live --confirm live",
+        "tenant delete live --confirm live --accept-backup-loss",
         "tenant undelete live",
     ] {
         app.expect(command, 0, &[])?;

@@ -99,10 +99,11 @@ pub async fn undeletes(app: &Hospitals<'_>) -> Result<()> {
     // The undeleted tenant has a new id, and can still restore the backup that is stored under its old id.
     app.expect("restore vinh --backup latest --confirm vinh", 0, &[])?;
     app.expect_digest("vinh", &before).await?;
-    for flag in [" --dry-run", ""] {
-        let delete = format!("tenant delete vinh --confirm vinh{flag}");
-        app.expect(&delete, 0, &["its replaced database is dropped permanently"])?;
+    let delete = "tenant delete vinh --confirm vinh";
+    for (flag, code) in [(" --dry-run", 0), ("", 4)] {
+        app.expect(&format!("{delete}{flag}"), code, &["1 replaced database of vinh would be dropped"])?;
     }
+    app.expect(&format!("{delete} --accept-backup-loss"), 0, &[])?;
     app.expect_side_databases(0, 0).await
 }
 

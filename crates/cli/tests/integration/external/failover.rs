@@ -160,7 +160,11 @@ async fn changes_lost_by_promoting_a_lagging_replica_are_reapplied_or_reported_f
     app.expect("restore undo backed-up --confirm backed-up", 8, &["gone or incomplete"])?;
     expect_names(&app, "backed-up", "An").await?;
     app.expect("restore discard restored --confirm restored", 0, &["was not on the server"])?;
-    app.expect("tenant delete undone --confirm undone", 8, &["UNLISTED_DATABASE", &replaced])?;
+    app.expect(
+        "tenant delete undone --confirm undone --accept-backup-loss",
+        8,
+        &["UNLISTED_DATABASE", &replaced],
+    )?;
     app.expect("tenant move undone --to eu-1 --dry-run", 4, &["lost the last restore"])?;
     app.expect("tenant move undone --to eu-1", 4, &["cannot be online", "--offline"])?;
     app.expect("tenant move undone --to eu-1 --offline", 8, &["RESTORE_LOST"])?;

@@ -116,7 +116,7 @@ async fn a_peak_survives_a_restart_a_switchover_and_a_move_and_is_deleted_with_i
     ensure!(marks(&app.admin.json("top --history --group eu-1", 0)?) == expected[2..]);
 
     ensure!(!files_with(fleet.agent("vn-2")?.dir(), &id)?.is_empty());
-    app.expect("tenant delete busy --confirm busy", 0, &[])?;
+    app.expect("tenant delete busy --confirm busy --accept-backup-loss", 0, &[])?;
     until("the samples to be removed from every agent", SETTLE, async || {
         let mut left = Vec::new();
         for agent in fleet.agents() {

@@ -249,7 +249,7 @@ async fn maintain_lets_other_operations_run_while_a_transaction_blocks_its_clean
     drop(blocker);
     app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
     app.expect_sql("hue", INVALID, "").await?;
-    app.expect("tenant delete hue --confirm hue", 0, &[])?;
+    app.expect("tenant delete hue --confirm hue --accept-backup-loss", 0, &[])?;
     app.expect(&status, 0, &["0 of 1 done, 1 deleted"])?;
     drop(app);
     fleet.shutdown().await

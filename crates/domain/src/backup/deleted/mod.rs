@@ -209,6 +209,20 @@ pub fn without_backup(state: &State, id: &TenantId, skip_backup: bool) -> Option
     Some(consequence::Kind::NoBackup.because(description))
 }
 
+/// The consequence of deleting a tenant that has replaced databases on its group. The final backup does not hold them.
+pub fn drops_replaced(state: &State, id: &TenantId) -> Option<Consequence> {
+    let tenant = state.tenants.get(id)?;
+    let kept = state.backups.get(id)?.kept.iter();
+    let count = kept.filter(|kept| kept.group == tenant.placement.group && !kept.dropping).count();
+    (count > 0).then(|| {
+        consequence::Kind::BackupLoss.because(format!(
+            "{} of {} would be dropped, and may hold rows that no backup has",
+            super::counted(count, "replaced database"),
+            tenant.slug
+        ))
+    })
+}
+
 /// A deletion that first takes a backup and test-restores it. It can be cancelled until both steps have succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

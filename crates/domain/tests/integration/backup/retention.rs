@@ -53,6 +53,17 @@ fn a_policy_has_a_consequence_only_if_it_expires_backups_that_are_kept_now() {
 }
 
 #[test]
+fn a_deletion_has_a_consequence_if_it_drops_a_replaced_database() {
+    let mut world = cluster();
+    let dropped = |world: &TestCluster| text(backup::deleted::drops_replaced(&world.state, &tenant(1)));
+    world.back_up(1);
+    assert_eq!(dropped(&world), "");
+    let restore = world.start_restore(1, Point::Latest).unwrap();
+    world.finish(&restore);
+    assert!(dropped(&world).starts_with("1 replaced database of cho-ray would be dropped"));
+}
+
+#[test]
 fn lifting_a_hold_counts_what_only_the_hold_has_kept() {
     let mut world = cluster();
     let lifted = |world: &TestCluster| {

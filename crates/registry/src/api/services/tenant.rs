@@ -238,6 +238,9 @@ impl TenantService for TenantHandler {
         let (mut call, wire) = self.ctx.admit(request)?;
         let skip_backup = wire.skip_backup || wire.give_up;
         call.accept_if(Kind::NoBackup, skip_backup);
+        // Whoever gives up the tenant's own rows need not be asked about its replaced databases.
+        let gives_up_rows = call.accepts(Kind::NoBackup);
+        call.accept_if(Kind::BackupLoss, gives_up_rows);
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
@@ -253,6 +256,7 @@ impl TenantService for TenantHandler {
         }
         let confirm = lookup::confirmation(&state, &tenant, wire.confirm, wire.validate_only);
         let no_backup = backup::deleted::without_backup(&state, &tenant, skip_backup);
+        let replaced = backup::deleted::drops_replaced(&state, &tenant).filter(|_| !wire.give_up);
         let order = Delete {
             tenant,
             operation: OperationId::from_random(rand::random()),
@@ -273,7 +277,9 @@ impl TenantService for TenantHandler {
             })),
             false => Command::DeleteTenant(order),
         };
-        let intent = Intent::new(command).once(key).with_consequences(no_backup.into_iter().chain(lost));
+        let intent = Intent::new(command)
+            .once(key)
+            .with_consequences(no_backup.into_iter().chain(replaced).chain(lost));
         let answered = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {

@@ -211,7 +211,7 @@ impl<'a> History<'a> {
             Create => format!("tenant create {slug} --region local --channel app --domain {slug}.example"),
             Delete => {
                 tenant.fate = Fate::BeingDeleted;
-                format!("tenant delete {slug} --confirm {slug}")
+                format!("tenant delete {slug} --confirm {slug} --accept-backup-loss")
             }
         };
         if matches!(action, Write | Restore) {

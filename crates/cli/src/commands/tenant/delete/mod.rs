@@ -80,7 +80,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         ),
         _ => (format!("this deletes {slug} ({id}) without a final backup"), "without a final backup"),
     };
-    let mut also = replaced_warning(&tenant, &summary);
+    let mut also = String::new();
     if let Some(placement) = tenant.placement.as_ref().filter(|_| tenant.adoption.is_some() && !give_up) {
         also.push_str(&format!(
             "; its adopted database \"{}\" is dropped (`reeve tenant release` keeps it)",
@@ -124,16 +124,4 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
         }
         _ => failure,
     })
-}
-
-/// A warning about the tenant's former databases, which were kept after a restore replaced them. A former database on
-/// the tenant's current group is dropped with the tenant. A former database on another group stays until it expires.
-fn replaced_warning(tenant: &v1::Tenant, summary: &v1::BackupSummary) -> String {
-    let group = tenant.placement.as_ref().map(|placement| &placement.group);
-    let dropped = summary.replaced.iter().filter(|kept| Some(&kept.group) == group);
-    match dropped.count() {
-        0 => String::new(),
-        1 => "; its replaced database is dropped permanently".to_owned(),
-        count => format!("; its {count} replaced databases are dropped permanently"),
-    }
 }

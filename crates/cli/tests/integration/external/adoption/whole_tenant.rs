@@ -40,7 +40,11 @@ async fn an_adopted_database_is_a_whole_tenant() -> Result<()> {
     is_reported_until_sealed(&app, team).await.context("isolation")?;
 
     let id = external.id("hue")?;
-    app.expect("tenant delete hue --confirm hue", 0, &["adopted database \"Clinic A-1\" is dropped"])?;
+    app.expect(
+        "tenant delete hue --confirm hue --accept-backup-loss",
+        0,
+        &["adopted database \"Clinic A-1\" is dropped"],
+    )?;
     app.expect("tenant erase hue --confirm hue", 0, &[])?;
     let left = format!(
         "SELECT datname FROM pg_database WHERE datname = '{DATABASE}' OR datname ~ '^{id}' \

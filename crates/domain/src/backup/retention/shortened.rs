@@ -22,7 +22,9 @@ pub fn by_policy(
 ) -> Option<Consequence> {
     let mut after = state.clone();
     policy::update(&mut after, order).ok()?;
-    newly_expired(state, &after, sees, now)
+    let found = [newly_expired(state, &after, sees, now), shorter_undeletes(state, &after, sees, now)];
+    let texts: Vec<String> = found.into_iter().flatten().map(|one| one.description).collect();
+    (!texts.is_empty()).then(|| Kind::BackupLoss.because(texts.join("; ")))
 }
 
 /// What lifting a legal hold would delete.
@@ -79,12 +81,43 @@ fn newly_expired(
     let counts = [(backups, "backup"), (databases, "replaced database")].into_iter();
     let lost: Vec<String> =
         counts.filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)).collect();
-    let name = |id: &TenantId| match deleted::slug_of(before, id) {
+    let (count, names) = (counted(tenants.len(), "tenant"), slugs(before, &tenants, sees));
+    Some(Kind::BackupLoss.because(format!("{} of {count} would be deleted: {names}", lost.join(" and "))))
+}
+
+/// A deleted tenant gets no new backups, so an earlier end of its last one is a loss even if that end is still to come.
+fn shorter_undeletes(
+    before: &State,
+    after: &State,
+    sees: &dyn Fn(&TenantId) -> bool,
+    now: Stamp,
+) -> Option<Consequence> {
+    let (mut tenants, mut ends) = (Vec::new(), Vec::new());
+    for (id, catalog) in &before.backups {
+        if let (Some(was), Some(is)) =
+            (deleted::undelete_until(before, id), deleted::undelete_until(after, id))
+            && now < is
+            && is < was
+            && catalog.latest().is_some()
+        {
+            tenants.push(id);
+            ends.push((is, was));
+        }
+    }
+    let (is, was) = ends.into_iter().min()?;
+    let (count, names) = (counted(tenants.len(), "deleted tenant"), slugs(before, &tenants, sees));
+    Some(Kind::BackupLoss.because(format!(
+        "the last backups of {count} would be deleted earlier, the first at {} instead of {}: {names}",
+        is.rfc3339(),
+        was.rfc3339()
+    )))
+}
+
+fn slugs(state: &State, tenants: &[&TenantId], sees: &dyn Fn(&TenantId) -> bool) -> String {
+    some_names(tenants.iter().copied().map(|id| match deleted::slug_of(state, id) {
         Ok(slug) if sees(id) => slug.to_string(),
         _ => "(hidden)".to_owned(),
-    };
-    let (count, names) = (counted(tenants.len(), "tenant"), some_names(tenants.into_iter().map(name)));
-    Some(Kind::BackupLoss.because(format!("{} of {count} would be deleted: {names}", lost.join(" and "))))
+    }))
 }
 
 fn kept<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> BTreeSet<&'a BackupId> {

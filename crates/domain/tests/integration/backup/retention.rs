@@ -53,6 +53,19 @@ fn a_policy_has_a_consequence_only_if_it_expires_backups_that_are_kept_now() {
 }
 
 #[test]
+fn a_policy_has_a_consequence_if_it_shortens_the_time_to_undelete_a_tenant() {
+    let mut world = cluster();
+    let one_day = Update { daily: Some(1), ..keep_nothing() };
+    delete(&mut world, 1, false);
+    let found = by_policy(&world, &one_day);
+    assert!(
+        found.starts_with("the last backups of 1 deleted tenant") && found.ends_with("cho-ray"),
+        "{found}"
+    );
+    assert_eq!(by_policy(&world, &Update { monthly: Some(24), ..Update::default() }), "");
+}
+
+#[test]
 fn a_deletion_has_a_consequence_if_it_drops_a_replaced_database() {
     let mut world = cluster();
     let dropped = |world: &TestCluster| text(backup::deleted::drops_replaced(&world.state, &tenant(1)));

@@ -1,11 +1,13 @@
 //! Watches the files of unlogged tables, so that the registry knows whether a change of primary would lose rows.
 //!
 //! Files are read instead of tables, because a server may have thousands of databases. Deleted rows therefore count
-//! until a vacuum has shortened their table.
+//! until a vacuum has shortened their table. A sequence's file does not show its use, because no checkpoint writes an
+//! unlogged page, so a database with unlogged sequences is asked about them.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,6 +16,7 @@ use reeve_database::Error;
 use reeve_database::identifiers::tenant_of;
 use reeve_domain::TenantId;
 use reeve_domain::group::replication::unlogged::{NAMED_MAX, Scan};
+use sqlx::Connection;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
@@ -30,17 +33,35 @@ const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 const NAMES: &str = "SELECT datname::text FROM pg_database WHERE oid = ANY ($1::bigint[]::oid[]) ORDER BY 1";
 
+/// The last 8 bytes of a sequence's only page begin with this number.
+const SEQUENCE_MAGIC: u32 = 0x1717;
+const SEQUENCE_MAGIC_AT: u64 = 8184;
+
+const OPEN_DATABASE: &str =
+    "SELECT datname::text FROM pg_database WHERE oid = $1::bigint::oid AND datallowconn";
+/// Counts the unlogged sequences, and tells whether any may have issued a value. One that belongs to no unlogged table
+/// always counts, because no file would show its first use.
+const SEQUENCES: &str = "SELECT count(*), coalesce(bool_or(CASE WHEN EXISTS (\
+    SELECT FROM pg_depend d JOIN pg_class t ON t.oid = d.refobjid \
+    WHERE d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass \
+    AND d.deptype IN ('a', 'i') AND t.relpersistence = 'u') \
+    THEN pg_sequence_last_value(s.oid::regclass) IS NOT NULL ELSE true END), false) \
+    FROM pg_class s WHERE s.relkind = 'S' AND s.relpersistence = 'u'";
+
+/// Whether each database's sequences count. An answer holds until the database's init forks change, or it gets rows.
+type Answers = BTreeMap<i64, (Vec<PathBuf>, bool)>;
+
 /// The init forks in each database's folder, by the database's OID. A folder is listed again only if it has changed.
 #[derive(Default)]
 struct Folders(BTreeMap<i64, (Option<SystemTime>, Vec<PathBuf>)>);
 
 impl Member {
     pub(super) async fn watch_unlogged(self: Arc<Member>) {
-        let mut folders = Folders::default();
+        let (mut folders, mut answers) = (Folders::default(), Answers::new());
         loop {
             let began = Instant::now();
             if self.host.members().has_standbys() {
-                match self.scan_unlogged(&mut folders).await {
+                match self.scan_unlogged(&mut folders, &mut answers).await {
                     Ok(scan) => self.memory.lock().unlogged = Some((began, scan)),
                     Err(error) => debug!(%error, "cannot look for unlogged tables"),
                 }
@@ -49,11 +70,29 @@ impl Member {
         }
     }
 
-    async fn scan_unlogged(&self, folders: &mut Folders) -> Result<Scan, Error> {
+    async fn scan_unlogged(&self, folders: &mut Folders, answers: &mut Answers) -> Result<Scan, Error> {
         let (base, known) = (self.host.settings().data_dir.join("base"), std::mem::take(folders));
-        let update = move || known.update(&base).map(|folders| (folders.with_rows(), folders));
-        let (with_rows, updated) = spawn_blocking(update).await.map_err(io::Error::from)??;
+        let update =
+            move || known.update(&base).map(|folders| (folders.with_rows(), folders.sequences(), folders));
+        let (mut with_rows, sequences, updated) = spawn_blocking(update).await.map_err(io::Error::from)??;
         *folders = updated;
+        let mut earlier = std::mem::take(answers);
+        for (oid, files, forks) in sequences {
+            if with_rows.contains(&oid) {
+                continue;
+            }
+            let (is_final, counts) = match earlier.remove(&oid) {
+                Some((asked, counts)) if asked == forks => (true, counts),
+                // A database that does not answer counts.
+                _ => self.ask_about_sequences(oid, files).await.unwrap_or((false, true)),
+            };
+            if is_final {
+                answers.insert(oid, (forks, counts));
+            }
+            if counts {
+                with_rows.push(oid);
+            }
+        }
         let mut names: Vec<String> = Vec::new();
         if !with_rows.is_empty() {
             names = sqlx::query_scalar(NAMES).bind(with_rows).fetch_all(self.host.server()).await?;
@@ -69,6 +108,21 @@ impl Member {
             tenant_count,
             tenants,
         })
+    }
+
+    /// Returns whether the answer covers all `files`, which it does not until their transaction has committed, and
+    /// whether the sequences count. Only a tenant's live database issues values.
+    async fn ask_about_sequences(&self, oid: i64, files: usize) -> Result<(bool, bool), Error> {
+        let server = self.host.server();
+        let name: Option<String> = sqlx::query_scalar(OPEN_DATABASE).bind(oid).fetch_optional(server).await?;
+        let Some(name) = name.filter(|name| TenantId::parse(name).is_ok()) else {
+            return Ok((false, false));
+        };
+        let mut session = server.control(&name).await?;
+        let (found, counts): (i64, bool) = sqlx::query_as(SEQUENCES).fetch_one(&mut session).await?;
+        // The answer is complete, whether or not the session ends cleanly.
+        let _ = session.close().await;
+        Ok((found as usize == files, counts))
     }
 }
 
@@ -97,6 +151,22 @@ impl Folders {
         let has_rows = |fork: &PathBuf| size(fork) == Some(0) && size(&main_fork(fork)) > Some(0);
         self.0.iter().filter(|(_, (_, forks))| forks.iter().any(has_rows)).map(|(oid, _)| *oid).collect()
     }
+
+    /// The databases that have unlogged sequences, each with their number and with all its init forks.
+    fn sequences(&self) -> Vec<(i64, usize, Vec<PathBuf>)> {
+        let found = self.0.iter().filter_map(|(oid, (_, forks))| {
+            let files = forks.iter().filter(|fork| is_sequence(fork)).count();
+            (files > 0).then(|| (*oid, files, forks.clone()))
+        });
+        found.collect()
+    }
+}
+
+/// This is false on a standby, which has no main forks of unlogged relations.
+fn is_sequence(init_fork: &Path) -> bool {
+    let mut magic = [0; 4];
+    let read = fs::File::open(init_fork).and_then(|file| file.read_exact_at(&mut magic, SEQUENCE_MAGIC_AT));
+    read.is_ok() && u32::from_ne_bytes(magic) == SEQUENCE_MAGIC && main_fork(init_fork).exists()
 }
 
 #[cfg(test)]

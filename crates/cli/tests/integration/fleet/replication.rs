@@ -178,14 +178,25 @@ async fn unlogged_rows(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let review = admin.json("group switchover vn-1 --dry-run", 0)?["review"].take();
     ensure!(review.is_null(), "an empty table has a consequence: {review}");
 
+    sql("CREATE UNLOGGED SEQUENCE public.order_no; SELECT nextval('public.order_no')").await?;
+    until("the scan to find the sequence", TIMEOUT, async || {
+        expect(admin, "group switchover vn-1 --dry-run", 0, &["sequences of cho-ray"]).map(Some)
+    })
+    .await?;
+    sql("DROP SEQUENCE public.order_no").await?;
+    until("the scan to forget the sequence", TIMEOUT, async || {
+        Ok(admin.json("group switchover vn-1 --dry-run", 0)?["review"].is_null().then_some(()))
+    })
+    .await?;
+
     sql("INSERT INTO public.intake SELECT generate_series(1, 100)").await?;
     // On a loaded machine, the agent's next scan can come later than a command waits for it.
     until("the scan to find the rows", TIMEOUT, async || {
-        expect(admin, "group switchover vn-1 --dry-run", 0, &["unlogged tables of cho-ray"]).map(Some)
+        expect(admin, "group switchover vn-1 --dry-run", 0, &["sequences of cho-ray"]).map(Some)
     })
     .await?;
     for command in ["group switchover vn-1", "group failover vn-1"] {
-        expect(admin, command, 4, &["unlogged tables of cho-ray", "--discard-unlogged-rows"])?;
+        expect(admin, command, 4, &["sequences of cho-ray", "--discard-unlogged-rows"])?;
     }
     let (count, started) = ("SELECT count(*) FROM public.intake", "SELECT pg_postmaster_start_time()");
     let before = sql(started).await?;

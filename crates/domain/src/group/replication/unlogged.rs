@@ -19,7 +19,7 @@ pub struct Scan {
     pub age_ms: u64,
     /// Whether any database has an unlogged table or sequence, even an empty one.
     pub exists: bool,
-    /// How many tenants have rows in unlogged tables.
+    /// How many tenants have rows in unlogged tables, or unlogged sequences in use.
     pub tenant_count: u32,
     /// The first few of those tenants.
     pub tenants: Vec<TenantId>,
@@ -60,7 +60,9 @@ pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<C
         0 => named,
         more => format!("{named} and {more} more"),
     };
-    let why =
-        format!("the unlogged tables of {tenants} have rows on {primary}, and are empty on a new primary");
+    let why = format!(
+        "the unlogged tables or sequences of {tenants} are in use on {primary}; on a new primary, the tables are \
+         empty and the sequences start over"
+    );
     (scan.tenant_count > 0).then(|| Kind::UnloggedRows.because(why))
 }

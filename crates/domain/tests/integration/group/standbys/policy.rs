@@ -137,7 +137,7 @@ fn an_update_keeps_unlogged_tables_and_a_switchover_asks_about_their_rows() {
     let (group, tenant) = (&state.groups[&primary], state.tenants.values().next().unwrap());
     let empty = Scan { exists: true, ..Scan::default() };
     let filled = Scan { tenant_count: 3, tenants: vec![tenant.id.clone()], ..empty.clone() };
-    let named = format!("of {} and 2 more have rows", tenant.slug);
+    let named = format!("of {} and 2 more are in use", tenant.slug);
     for (scan, restarts_in_place, expected) in [
         (Some(Scan::default()), false, None),
         (Some(empty), true, None),

@@ -19,6 +19,10 @@ use crate::output::{time, to_the_second};
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
+/// The registry does not know whether a tenant has unlogged tables, unless its group has standbys.
+const UNLOGGED_LIMIT: &str =
+    "; any unlogged tables come back empty, because PostgreSQL writes no WAL for them";
+
 /// Restore a tenant from a backup, or to a point in time
 #[derive(Debug, Args)]
 #[command(
@@ -126,6 +130,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let listed = list(session, &args.tenant.unwrap_or_default()).await?;
     let summary = listed.summary.clone().unwrap_or_default();
     let (id, slug) = (summary.tenant_id, summary.slug);
+    let is_by_time = args.time.is_some();
     let (source, point) = match (args.time, args.backup) {
         (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
         // Resolve `latest` to an id before the user confirms. Otherwise a newer backup could finish in the meantime,
@@ -156,10 +161,11 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         let fix = format!("run `reeve tenant undelete {slug}`, or restore it with --as NEW_TENANT");
         return Err(Failure::new(Exit::Conflict, not_restored, "it has been deleted").fix(fix));
     } else {
+        let limit = if is_by_time { UNLOGGED_LIMIT } else { "" };
         let confirmation = Confirmation {
             expected: &slug,
             stays: not_restored.clone(),
-            warning: format!("this replaces the database of {slug} with its data as of {point}"),
+            warning: format!("this replaces the database of {slug} with its data as of {point}{limit}"),
         };
         let request = v1::RestoreTenantRequest {
             confirm: confirmed(args.confirm, &confirmation, args.trial)?,
@@ -174,7 +180,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         let response = session.api()?.backups().restore_tenant(session.ask(request)).await;
         let operation = response.map_err(refused(not_restored))?.into_inner().operation;
         let streams = Change::Restore(&slug).clauses(session, args.trial).await;
-        (operation, format!("{slug} to {point}{streams}"))
+        (operation, format!("{slug} to {point}{limit}{streams}"))
     };
     if !args.trial.dry_run {
         session.say(&format!("restoring {plan}"));

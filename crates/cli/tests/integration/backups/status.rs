@@ -73,6 +73,7 @@ async fn a_time_before_a_deletion(app: &Hospitals<'_>) -> Result<()> {
     app.expect_digest("copy", &wiped).await?;
 
     app.expect("tenant undelete hue", 0, &[])?;
+    app.expect(&format!("restore hue --time {before} --dry-run"), 0, &["unlogged tables come back empty"])?;
     app.expect(&format!("restore hue --time {before} --confirm hue"), 0, &[])?;
     app.expect_digest("hue", &full).await?;
     app.admit("hue", 1).await

@@ -7,8 +7,10 @@ use crate::group::Group;
 use crate::ids::TenantId;
 use crate::machine::state::State;
 
-/// A report names at most this many tenants.
-pub const NAMED_MAX: usize = 5;
+/// A report names at most this many tenants. The rest count even if they have been deleted.
+pub const NAMED_MAX: usize = 100;
+/// A consequence names at most this many tenants.
+const SHOWN_MAX: usize = 5;
 /// An older scan counts as none.
 const AGE_MAX_MS: u64 = 60_000;
 
@@ -21,7 +23,7 @@ pub struct Scan {
     pub exists: bool,
     /// How many tenants have rows in unlogged tables, or unlogged sequences in use.
     pub tenant_count: u32,
-    /// The first few of those tenants.
+    /// The first of those tenants.
     pub tenants: Vec<TenantId>,
 }
 
@@ -54,9 +56,14 @@ pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<C
              have rows"
         )));
     };
-    let slug = |id: &TenantId| state.tenants.get(id).map_or(id.to_string(), |tenant| tenant.slug.to_string());
-    let named = scan.tenants.iter().map(slug).collect::<Vec<_>>().join(", ");
-    let tenants = match (scan.tenant_count as usize).saturating_sub(scan.tenants.len()) {
+    // A deleted tenant may still have a database that a move left here.
+    let existing = scan.tenants.iter().filter_map(|id| state.tenants.get(id));
+    let slugs: Vec<&str> = existing.map(|tenant| tenant.slug.as_str()).collect();
+    let count = slugs.len() + (scan.tenant_count as usize).saturating_sub(scan.tenants.len());
+    let shown = slugs.len().min(SHOWN_MAX);
+    let named = slugs[..shown].join(", ");
+    let tenants = match count - shown {
+        more if shown == 0 => format!("up to {more} tenants"),
         0 => named,
         more => format!("{named} and {more} more"),
     };
@@ -64,5 +71,5 @@ pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<C
         "the unlogged tables or sequences of {tenants} are in use on {primary}; on a new primary, the tables are \
          empty and the sequences start over"
     );
-    (scan.tenant_count > 0).then(|| Kind::UnloggedRows.because(why))
+    (count > 0).then(|| Kind::UnloggedRows.because(why))
 }

@@ -137,10 +137,13 @@ fn an_update_keeps_unlogged_tables_and_a_switchover_asks_about_their_rows() {
     let (group, tenant) = (&state.groups[&primary], state.tenants.values().next().unwrap());
     let empty = Scan { exists: true, ..Scan::default() };
     let filled = Scan { tenant_count: 3, tenants: vec![tenant.id.clone()], ..empty.clone() };
+    let gone = vec![reeve_domain::TenantId::from_random(987_654)];
+    let of_deleted = Scan { tenant_count: 1, tenants: gone, ..empty.clone() };
     let named = format!("of {} and 2 more are in use", tenant.slug);
     for (scan, restarts_in_place, expected) in [
         (Some(Scan::default()), false, None),
         (Some(empty), true, None),
+        (Some(of_deleted), true, None),
         (Some(filled), true, Some(named.as_str())),
         (Some(Scan { age_ms: 600_000, ..Scan::default() }), true, Some("has not reported")),
         (None, true, Some("has not reported")),

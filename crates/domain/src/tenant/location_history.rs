@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::wal_archive::{self, Archive};
 use crate::backup::{DAY_MS, policy};
-use crate::cluster::version::RELEASE_0_4;
+use crate::cluster::version::{RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::{
     Executor, Goal, Kind, Operation, Status, Step, StepAssignee, StepState, Task,
@@ -42,6 +42,9 @@ pub struct LocationHistory {
     /// When each tenant's first database was complete. Its restore window begins then.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub(crate) activated: OrdMap<TenantId, Stamp>,
+    /// For each group, the stores that were removed while they held a WAL archive of it. Their files stay.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(crate) removed_stores: OrdMap<Name, BTreeSet<Name>>,
 }
 
 /// A group that has held a tenant's rows.
@@ -69,6 +72,7 @@ impl LocationHistory {
         self.visits.is_empty()
             && self.sources.is_empty()
             && self.activated.is_empty()
+            && self.removed_stores.is_empty()
             && self.unread_until.is_none()
     }
 }
@@ -117,6 +121,18 @@ pub fn holders<'a>(state: &'a State, tenant: &TenantId) -> BTreeSet<&'a Name> {
     let placed = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
     let left = leftovers::with_rows(state, tenant).map(|left| &left.group);
     kept.map(|kept| &kept.group).chain(left).chain(placed).collect()
+}
+
+/// Records the groups whose WAL archives stay in a store that is being removed.
+pub(crate) fn record_removed_store(state: &mut State, store: &Name) {
+    if state.cluster.version < RELEASE_0_5 {
+        return;
+    }
+    for (group, archives) in state.wal_archives.clone() {
+        if archives.iter().any(|archive| archive.at.store == *store) {
+            state.location_history.removed_stores.entry(group).or_default().insert(store.clone());
+        }
+    }
 }
 
 /// Whether the cluster version allows the record. Before that, the backup catalog is the only source.

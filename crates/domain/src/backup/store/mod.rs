@@ -269,6 +269,7 @@ pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Cha
         let why = format!("it holds {data}; use --force to remove it anyway, and keep its files");
         return Err(Refusal::field("store", why));
     }
+    crate::tenant::location_history::record_removed_store(state, name);
     copy::removed(state, at, &store);
     wal_archive::forget_store(state, name);
     for tenant in state.backups.clone().keys() {

@@ -452,7 +452,15 @@ fn wal_archives(
     let mut entries = Vec::new();
     for (group, visit) in latest {
         let (cutoff, holding) = (visit.lingers_until(), visit.archives(state));
-        if holding.is_empty() && !state.is_external(group) {
+        if let Some(stores) = state.location_history.removed_stores.get(group) {
+            entries.extend(stores.iter().map(|store| {
+                let why = format!(
+                    "store {store} was removed from the registry while it held an archive of the group; its files may \
+                     hold the tenant's rows until you delete them"
+                );
+                entry(format!("WAL archive of group {group} in store {store}"), Fate::NotChecked, why)
+            }));
+        } else if holding.is_empty() && !state.is_external(group) {
             let why =
                 "the registry lists no archive of the group that is old enough to hold the tenant's rows";
             let fate = match state.was_restored() {

@@ -180,6 +180,19 @@ fn the_receipt_lists_the_wal_archive_as_remaining_until_the_tenants_wal_is_repor
 }
 
 #[test]
+fn a_wal_archive_in_a_removed_store_is_not_checked() {
+    let mut world = archiving();
+    let listed = report(&world, "vn-1", &[(world.now, world.now)]);
+    send(&mut world, listed);
+    delete(&mut world, 1, true);
+    let remove = store::Remove { name: name("wal"), force: true, holds_registry_backups: false };
+    world.backup(backup::Command::RemoveStore(remove)).unwrap();
+    run(&mut world, 1);
+    assert_eq!(fate(&world, 1, "WAL archive of group vn-1"), Fate::NotChecked);
+    assert_eq!(fate(&world, 1, "WAL archive of group vn-1 in store wal"), Fate::NotChecked);
+}
+
+#[test]
 fn statement_statistics_are_gone_only_if_the_agent_reports_that() {
     use reeve_domain::machine::operation::{Outcome, StepResult};
 

@@ -81,7 +81,7 @@ impl<'a> Facts<'a> {
     pub(super) fn row(&self, group: &GroupForecast, tenant: &TenantForecast) -> Row {
         let (name, slug) = (&group.name, &tenant.slug);
         let retry = self.group_recover(group, &format!("--tenants {slug}"));
-        let give_up = format!("reeve tenant delete {slug} --no-backup");
+        let give_up = format!("reeve tenant delete {slug} --no-backup --confirm {slug}");
         let (mut outcome, next) = match (self.known(tenant), self.obstacle(group), &tenant.source) {
             (Some(known), ..) if known.state == State::Stuck => {
                 (known.clone(), format!("reeve op get {}", known.operation))

@@ -321,7 +321,10 @@ mod tests {
     #[test]
     fn the_advice_for_a_tenant_that_is_not_in_the_archive_names_a_way_out() {
         for (source, expected) in [
-            (Expected::Unfinished(Status::Provisioning), "reeve tenant delete tu-du --no-backup"),
+            (
+                Expected::Unfinished(Status::Provisioning),
+                "reeve tenant delete tu-du --no-backup --confirm tu-du",
+            ),
             (Expected::Nothing, "reeve restore ORIGINAL --backup ID --as tu-du"),
             (Expected::Archive(Stamp(60_000)), "reeve restore tu-du --time TIME --as NEW_SLUG"),
         ] {
@@ -347,7 +350,7 @@ mod tests {
             "about 1970-01-01T00:01:00Z",
             "answers at vn-2.example:5432",
             "reeve group recover eu-1",
-            "reeve tenant delete tu-du --no-backup",
+            "reeve tenant delete tu-du --no-backup --confirm tu-du",
             "registry after 1970-01-01T00:00:01Z are lost",
             "reeve principal revoke agent/vn-1 --confirm agent/vn-1",
         ] {
@@ -411,7 +414,7 @@ mod tests {
         assert_eq!(rows[2]["data_time"], "1970-01-01T00:00:30Z");
         assert_eq!(
             rows[3]["next"].as_str().unwrap().lines().next(),
-            Some("reeve tenant delete tu-du --no-backup")
+            Some("reeve tenant delete tu-du --no-backup --confirm tu-du")
         );
     }
 }

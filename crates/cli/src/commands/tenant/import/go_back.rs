@@ -57,7 +57,7 @@ impl Show for WentBack {
         };
         Page::sentences(format!(
             "The database {database} is live, and {tenant} is suspended.\n{checked}\n\
-             Before you import it again, run `reeve tenant delete {tenant} --no-backup`."
+             Before you import it again, run `reeve tenant delete {tenant} --no-backup --confirm {tenant}`."
         ))
     }
 }

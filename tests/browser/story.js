@@ -183,6 +183,8 @@ async function beRevokedHalfWay(page) {
   await watching.goto("/tenants");
   await page.goto("/tenants/cho-ray/delete");
   await page.getByLabel("Type cho-ray to confirm").fill("cho-ray");
+  // The deletion would drop the database that the restore replaced.
+  await page.getByLabel("I accept these consequences").check();
   await ask("revoke");
   await control(page, "button", "Delete").click();
   for (const tab of [page, watching]) {

@@ -25,6 +25,12 @@ pub fn refusal(refusal: &Refusal) -> Status {
             message,
             &[("tenant", tenant.as_str()), ("finding", finding.as_str())],
         ),
+        // The stored message calls this a slug.
+        Refusal::ConfirmationMissing(id) if reeve_domain::TenantId::parse(id).is_ok() => {
+            let message =
+                format!("confirm must repeat the id {id}, because the tenant's slug is no longer known");
+            status(Reason::ConfirmationMissing, message, &[])
+        }
         Refusal::Unauthenticated(_) => {
             status(Reason::Unauthenticated, format!("{message}; enroll with a join token"), &[])
         }
@@ -114,6 +120,8 @@ mod tests {
         assert_eq!(missing.to_string(), "no tenant nobody");
         let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
         assert_eq!(refusal(&missing).message(), message);
+        let forgotten = refusal(&Refusal::ConfirmationMissing("t_0123456789ab".into()));
+        assert!(forgotten.message().starts_with("confirm must repeat the id t_0123456789ab"));
         let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
         assert_eq!(stranger.message(), "eve is not a principal of this cluster; enroll with a join token");
     }

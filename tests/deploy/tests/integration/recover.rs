@@ -23,7 +23,9 @@ const TENANTS: [(&str, u32); 2] = [("bach-mai", 250), ("cho-ray", 100)];
 fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
-    let ids = set_up(&user)?;
+    set_up_machine(&user, "store")?;
+    user.ok("group config set local-1 timezone=Asia/Ho_Chi_Minh")?;
+    let ids = create_tenants(&user)?;
 
     // While the old machine runs, a recovery lists the tenants but refuses to begin.
     let (port, new_machine) = machine()?;
@@ -63,6 +65,7 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     );
     for ((slug, rows), id) in TENANTS.into_iter().zip(ids) {
         has_rows(&user, slug, rows)?;
+        ensure!(sql(&user, slug, "SHOW timezone")? == "Asia/Ho_Chi_Minh");
         let found = user.json(&format!("resolve {slug}.example {portal}"))?;
         ensure!(found["tenant_id"] == id && found["group"] == "local-2", "{found}");
     }

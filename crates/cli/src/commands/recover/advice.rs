@@ -215,7 +215,7 @@ impl<'a> Facts<'a> {
                 // Only a group without tenants needs a note. For other groups, the tenants' rows show the obstacle.
                 Some(obstacle) if group.tenants.is_empty() => notes.push(left_alone(group, &obstacle)),
                 None if group.has_settings => notes.push(Note::new(
-                    format!("{} does not get the PostgreSQL settings of {}", forecast.new_group, group.name),
+                    format!("{} does not get the PostgreSQL settings of {} that tune the server, such as shared_buffers", forecast.new_group, group.name),
                     format!("reeve group config get {}", group.name),
                 )),
                 _ => {}

@@ -10,6 +10,7 @@ use reeve_proto::paging;
 
 use super::outcome::{Outcome, State};
 use super::progress::Progress;
+use super::settings;
 use crate::commands::group::evacuation;
 use crate::commands::host::machine::Machine;
 use crate::commands::op;
@@ -64,6 +65,11 @@ pub(super) async fn recover(
     if !lost.is_empty() {
         admin.say(&format!("starting PostgreSQL as the new group {target}"));
         machine.start_agent(admin, &machine.agent_name_in(target), forecast.region.as_str(), target).await?;
+    }
+    // Tenants that an earlier run has recovered must keep the settings that they have.
+    let is_empty = listed.iter().all(|now| now.name != target || now.databases == 0);
+    if let Some((_, largest)) = lost.iter().max_by_key(|(_, now)| now.databases).filter(|_| is_empty) {
+        settings::copy(&largest.name, target, admin).await?;
     }
     let mut evacuations: Vec<Evacuation> = Vec::new();
     for (group, now) in lost {

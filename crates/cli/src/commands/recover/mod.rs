@@ -14,6 +14,7 @@ mod outcome;
 mod progress;
 mod rehearsal;
 mod report;
+mod settings;
 mod source;
 
 use std::fs::{self, DirBuilder};

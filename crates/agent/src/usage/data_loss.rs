@@ -21,7 +21,7 @@ const OBJECTS_MAX: usize = 20;
 /// Limits how many databases all questions together read at once.
 static SESSIONS: Semaphore = Semaphore::const_new(4);
 
-/// The answer leaves out each tenant whose check failed or did not finish in time.
+/// The answer leaves out each tenant whose check failed, was incomplete or did not finish in time.
 pub(super) async fn answer(hosting: Hosting, question: DataLossQuestion) -> MemberActivity {
     let removals: Vec<Removal> = question.statements.iter().flat_map(|sql| Removal::of(sql)).collect();
     let deadline = Instant::now() + ANSWER_WITHIN;
@@ -50,5 +50,8 @@ async fn check(
     let tenant = TenantId::parse(id).ok()?;
     let _permit = SESSIONS.acquire().await.ok()?;
     let found = data_loss::preview(hosting.server(), &tenant, search_path, removals).await;
-    found.inspect_err(|error| debug!(%tenant, %error, "cannot check what a migration would drop")).ok()
+    let checked = found
+        .inspect_err(|error| debug!(%tenant, %error, "cannot check what a migration would drop"))
+        .ok()?;
+    (!checked.found.is_empty() || !checked.is_incomplete).then_some(checked.found)
 }

@@ -9,6 +9,7 @@ use reeve_schema::{Container, File, Removal, Statement};
 use sqlx::postgres::PgRow;
 use sqlx::{Connection, PgConnection, Row};
 
+use super::casts::{self, Type};
 use super::runner::Runner;
 use super::{failure, ledger};
 use crate::error::{Error, sqlstate_of};
@@ -20,11 +21,12 @@ use crate::server::{Server, connect};
 const FOUND_MAX: usize = 5;
 /// The SQLSTATE class of missing privileges and invalid names.
 const ACCESS_ERRORS: &str = "42";
+const UNDO: &str = "ROLLBACK TO reeve_values; RELEASE reeve_values";
 
 /// Lists the tables and columns among the objects in `doomed`. Generated columns, temporary tables and an extension's
 /// own tables are left out.
 const TARGETS: &str = "SELECT DISTINCT format('%I.%I', n.nspname, c.relname), quote_ident(a.attname), \
-        c.relrowsecurity AND c.relforcerowsecurity \
+        c.relrowsecurity AND c.relforcerowsecurity, a.atttypid::int8, format_type(a.atttypid, a.atttypmod) \
     FROM doomed d JOIN pg_class c ON (c.tableoid, c.oid) = (d.catalog, d.id) \
         JOIN pg_namespace n ON n.oid = c.relnamespace \
         LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.part \
@@ -37,12 +39,13 @@ const DEPENDENTS: &str = " UNION SELECT classid, objid, objsubid FROM doomed \
 /// Continues `doomed` as `TRUNCATE ... CASCADE` does.
 const REFERRING: &str =
     " UNION SELECT catalog, conrelid, 0 FROM doomed JOIN pg_constraint ON confrelid = id AND contype = 'f'";
-/// The statement that would drop each of the tenant's tables and columns. A table has the column number 0.
-const INVENTORY: &str = "SELECT c.oid::int8, number::int4, sql \
+/// The tenant's tables and columns, each with its type if that is built in. A table has the column number 0.
+const INVENTORY: &str = "SELECT c.oid::int8, number::int4, format('%I.%I', nspname, relname), name, type \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL ( \
-        SELECT 0, format('DROP TABLE %I.%I', nspname, relname) \
-        UNION ALL SELECT attnum, format('ALTER TABLE %I.%I DROP COLUMN %I', nspname, relname, attname) \
-            FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS parts (number, sql) \
+        SELECT 0, '', NULL \
+        UNION ALL SELECT attnum, quote_ident(attname), \
+                CASE WHEN atttypid < 16384 THEN format_type(atttypid, atttypmod) END \
+            FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS parts (number, name, type) \
     WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND NOT starts_with(nspname, '_reeve')";
 
 /// A table or a column. The names are quoted.
@@ -51,6 +54,17 @@ struct Target {
     column: Option<String>,
     /// Whether the table's row-level security applies to its owner too.
     is_forced: bool,
+    /// The column's type: its id, and its name in SQL.
+    of_type: Option<(i64, String)>,
+}
+
+/// The result of a check.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The tables and columns that would lose values.
+    pub found: Vec<String>,
+    /// Whether something was left out: a name that does not exist yet, or a cast that may run the tenant's code.
+    pub is_incomplete: bool,
 }
 
 impl Runner<'_> {
@@ -62,8 +76,8 @@ impl Runner<'_> {
         }
         let owner = Ident::role(&self.tenant, RoleSuffix::Ddl).quoted();
         let refused = match with_values(self.session, &statement.removes, Some(&owner)).await {
-            Ok(found) if found.is_empty() => return Ok(()),
-            Ok(found) => refusal(&found),
+            Ok(Findings { found, .. }) if found.is_empty() => return Ok(()),
+            Ok(Findings { found, .. }) => refusal(&found),
             Err(error) => match sqlstate_of(&error).filter(|code| code.starts_with(ACCESS_ERRORS)) {
                 Some(code) => not_checked(&statement.removes, &code),
                 None => return Err(failure::describe(self.session, error, file, Some(statement)).await),
@@ -80,7 +94,7 @@ pub async fn preview(
     tenant: &TenantId,
     search_path: &[String],
     removals: &[Removal],
-) -> Result<Vec<String>, Error> {
+) -> Result<Findings, Error> {
     let database = server.database(tenant);
     roles::admit_dump(server, &database).await?;
     let mut session = connect(&server.bulk_options(DUMP_ROLE, &database)).await.map_err(Error::of_login)?;
@@ -100,31 +114,44 @@ pub async fn protect_from_tool(server: &Server, tenant: &TenantId, dump: &File) 
         return Ok(());
     }
     match preview(server, tenant, &[], &removals).await {
-        Ok(found) if found.is_empty() => Ok(()),
-        Ok(found) => Err(refusal(&found)),
+        Ok(Findings { found, .. }) if found.is_empty() => Ok(()),
+        Ok(Findings { found, .. }) => Err(refusal(&found)),
         Err(error) if error.code().starts_with(ACCESS_ERRORS) => Err(not_checked(&removals, error.code())),
         Err(error) => Err(error),
     }
 }
 
 /// A database's tables and columns by their numbers, which a rename keeps and a drop does not.
-pub struct Inventory(BTreeMap<(i64, i32), String>);
+pub struct Inventory(BTreeMap<(i64, i32), Part>);
+
+/// The quoted names of a table and a column, and the column's type.
+type Part = (String, String, Option<String>);
 
 impl Inventory {
     pub async fn read(server: &Server, tenant: &TenantId) -> Result<Inventory, Error> {
         let mut session = server.control(&server.database(tenant)).await?;
-        let all: Vec<(i64, i32, String)> = sqlx::query_as(INVENTORY).fetch_all(&mut session).await?;
-        Ok(Inventory(all.into_iter().map(|(table, column, sql)| ((table, column), sql)).collect()))
+        let all: Vec<(i64, i32, String, String, Option<String>)> =
+            sqlx::query_as(INVENTORY).fetch_all(&mut session).await?;
+        let parts = all
+            .into_iter()
+            .map(|(id, number, table, column, of_type)| ((id, number), (table, column, of_type)));
+        Ok(Inventory(parts.collect()))
     }
 
-    /// The lines for a template's dump that record the tables and columns which `later` lacks.
+    /// The lines for a template's dump that record the tables and columns which `later` lacks, and the changes
+    /// between built-in types.
     pub fn notes_on_drops(&self, later: &Inventory) -> String {
         let mut notes = String::new();
-        for (&(table, column), sql) in &self.0 {
-            let has_table = later.0.contains_key(&(table, 0));
-            if !later.0.contains_key(&(table, column)) && (column == 0 || has_table) {
-                notes.push_str(&Removal::note(sql));
-            }
+        for (&(id, number), (table, column, old)) in &self.0 {
+            let sql = match later.0.get(&(id, number)) {
+                None if number == 0 => format!("DROP TABLE {table}"),
+                None if later.0.contains_key(&(id, 0)) => format!("ALTER TABLE {table} DROP COLUMN {column}"),
+                Some((.., Some(new))) if old.as_ref().is_some_and(|old| old != new) => {
+                    format!("ALTER TABLE {table} ALTER COLUMN {column} TYPE {new}")
+                }
+                _ => continue,
+            };
+            notes.push_str(&Removal::note(&sql));
         }
         notes
     }
@@ -149,30 +176,106 @@ async fn with_values(
     session: &mut PgConnection,
     removals: &[Removal],
     owner: Option<&str>,
-) -> sqlx::Result<Vec<String>> {
-    let mut found = Vec::new();
+) -> sqlx::Result<Findings> {
+    let (mut found, mut is_incomplete) = (Vec::new(), false);
     for removal in removals {
         if *removal == Removal::Computed {
             found.push(removal.to_string());
         }
-        for target in targets(session, removal).await? {
-            if found.len() < FOUND_MAX && has_values(session, &target, owner).await? {
-                found.push(match &target.column {
-                    Some(column) => format!("column {}.{column}", target.table),
-                    None => format!("table {}", target.table),
-                });
+        let all = targets(session, removal).await?;
+        is_incomplete |= all.is_none();
+        for target in all.unwrap_or_default() {
+            if found.len() >= FOUND_MAX {
+                break;
+            }
+            let name = match &target.column {
+                Some(column) => format!("column {}.{column}", target.table),
+                None => format!("table {}", target.table),
+            };
+            if let Removal::Cast { types, .. } = removal {
+                match loses_in_cast(session, &target, types, owner).await? {
+                    Some(true) => found.push(format!("{name} that do not fit {}", types.join(", then "))),
+                    Some(false) => {}
+                    None => is_incomplete = true,
+                }
+            } else if has_values(session, &target, owner).await? {
+                found.push(name);
             }
         }
     }
-    Ok(found)
+    Ok(Findings { found, is_incomplete })
 }
 
-async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<Vec<Target>> {
-    let by_name = |function: &str, name: &str| format!("pg_catalog.{function}({})", ledger::text(name));
+/// Whether a value does not survive the casts to the types in `names` and back. `None` if that cannot be checked.
+async fn loses_in_cast(
+    session: &mut PgConnection,
+    target: &Target,
+    names: &[String],
+    owner: Option<&str>,
+) -> sqlx::Result<Option<bool>> {
+    let (Some(column), Some((id, sql))) = (&target.column, &target.of_type) else {
+        return Ok(None);
+    };
+    let mut all = vec![Type::read(sql, &rows(session, without_effects(&Type::query(*id))).await?)?];
+    for name in names {
+        // This also proves that the text is a type's name and nothing more.
+        let Some(id) = id_of(session, &by_name("to_regtype", name)).await? else {
+            return Ok(None);
+        };
+        all.push(Type::read(name, &rows(session, without_effects(&Type::query(id))).await?)?);
+    }
+    if all.windows(2).all(|pair| pair[0].always_fits(&pair[1])) {
+        return Ok(Some(false));
+    }
+    // Another type's casts and constraints may run the tenant's code, which must not get the dump login's rights.
+    let is_built_in = all.iter().all(Type::is_built_in);
+    if !is_built_in && owner.is_none() {
+        return Ok(None);
+    }
+    let setup = lock(session, target, owner).await? + "SET LOCAL extra_float_digits = 3; ";
+    let (table, changes) = (&target.table, all[0].changes(column, &all[1..]));
+    let queries = [
+        format!("SELECT 1 FROM {table} WHERE {changes} LIMIT 1"),
+        // If only the way back fails, values are lost. If the way there fails, the statement will fail too.
+        format!(
+            "SELECT 1 FROM {table} HAVING pg_catalog.count({}) OPERATOR(pg_catalog.>) 0",
+            casts::cast(column, &all[1..])
+        ),
+    ];
+    for query in queries {
+        let sql = format!("{setup}{query}");
+        let result = rows(session, if is_built_in { without_effects(&sql) } else { undone(&sql) }).await;
+        match result {
+            Ok(found) => return Ok(Some(!found.is_empty())),
+            Err(error) if is_failed_cast(&error) => rows(session, UNDO.to_owned()).await?,
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(Some(false))
+}
+
+/// Whether a value is invalid, violates a domain's constraint, or has no such cast.
+fn is_failed_cast(error: &sqlx::Error) -> bool {
+    sqlstate_of(error)
+        .is_some_and(|code| ["22", "23", "42846"].into_iter().any(|start| code.starts_with(start)))
+}
+
+fn by_name(function: &str, name: &str) -> String {
+    format!("pg_catalog.{function}({})", ledger::text(name))
+}
+
+/// Looks a name up in the migration's `search_path`.
+async fn id_of(session: &mut PgConnection, object: &str) -> sqlx::Result<Option<i64>> {
+    let named = rows(session, format!("SELECT {object}::pg_catalog.oid::pg_catalog.int8")).await?;
+    Ok(named.first().map(|row| row.try_get::<Option<i64>, _>(0)).transpose()?.flatten())
+}
+
+/// `None` if the named object does not exist.
+async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<Option<Vec<Target>>> {
     let (catalog, object, more) = match removal {
-        Removal::Computed => return Ok(Vec::new()),
+        Removal::Computed => return Ok(None),
         Removal::Rows { table, cascades: true } => ("pg_class", by_name("to_regclass", table), REFERRING),
-        Removal::Rows { table, .. } | Removal::Column { table, .. } => {
+        Removal::Rows { table, .. } | Removal::Column { table, .. } | Removal::Cast { table, .. } => {
             ("pg_class", by_name("to_regclass", table), "")
         }
         Removal::Dependents { of, name } => match of {
@@ -188,30 +291,38 @@ async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<
             }
         },
     };
-    // Only this query uses the migration's `search_path`.
-    let named = rows(session, format!("SELECT {object}::pg_catalog.oid::pg_catalog.int8")).await?;
-    let Some(id) = named.first().map(|row| row.try_get::<Option<i64>, _>(0)).transpose()?.flatten() else {
-        return Ok(Vec::new());
+    let Some(id) = id_of(session, &object).await? else {
+        return Ok(None);
     };
     let root = match removal {
-        Removal::Column { column, .. } => format!(
+        Removal::Column { column, .. } | Removal::Cast { column, .. } => format!(
             "attnum::int4 FROM pg_attribute WHERE attrelid = '{id}' AND attnum > 0 AND attname = {}::name",
             ledger::text(column)
         ),
         _ => "0".to_owned(),
     };
+    if rows(session, without_effects(&format!("SELECT {root}"))).await?.is_empty() {
+        return Ok(None);
+    }
     let query = format!(
         "WITH RECURSIVE doomed (catalog, id, part) AS (SELECT '{catalog}'::regclass::oid, '{id}'::oid, {root}{more}) \
          {TARGETS}"
     );
     let mut all = Vec::new();
     for row in rows(session, without_effects(&query)).await? {
-        all.push(Target { table: row.try_get(0)?, column: row.try_get(1)?, is_forced: row.try_get(2)? });
+        let of_type = row.try_get::<Option<i64>, _>(3)?.zip(row.try_get::<Option<String>, _>(4)?);
+        all.push(Target {
+            table: row.try_get(0)?,
+            column: row.try_get(1)?,
+            is_forced: row.try_get(2)?,
+            of_type,
+        });
     }
-    Ok(all)
+    Ok(Some(all))
 }
 
-async fn has_values(session: &mut PgConnection, target: &Target, owner: Option<&str>) -> sqlx::Result<bool> {
+/// With `owner`, locks the table, and returns the statements after which that role sees all of its rows.
+async fn lock(session: &mut PgConnection, target: &Target, owner: Option<&str>) -> sqlx::Result<String> {
     let table = &target.table;
     let mut query = String::new();
     if let Some(owner) = owner {
@@ -222,6 +333,11 @@ async fn has_values(session: &mut PgConnection, target: &Target, owner: Option<&
             query += &format!("ALTER TABLE ONLY {table} NO FORCE ROW LEVEL SECURITY; ");
         }
     }
+    Ok(query)
+}
+
+async fn has_values(session: &mut PgConnection, target: &Target, owner: Option<&str>) -> sqlx::Result<bool> {
+    let (table, mut query) = (&target.table, lock(session, target, owner).await?);
     // `IS NOT NULL` would miss a composite value that has a null field.
     let filter = target.column.as_ref().map(|column| format!(" WHERE {column} IS DISTINCT FROM NULL"));
     query += &format!("SELECT 1 FROM {table}{} LIMIT 1", filter.unwrap_or_default());
@@ -230,10 +346,12 @@ async fn has_values(session: &mut PgConnection, target: &Target, owner: Option<&
 
 /// Wraps SQL so that it does not depend on the session's settings, and leaves nothing changed.
 fn without_effects(sql: &str) -> String {
-    format!(
-        "SAVEPOINT reeve_values; SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL row_security = off; {sql}; \
-         ROLLBACK TO reeve_values; RELEASE reeve_values"
-    )
+    undone(&format!("SET LOCAL search_path = pg_catalog, pg_temp; {sql}"))
+}
+
+/// Like [`without_effects`], but keeps the migration's `search_path`.
+fn undone(sql: &str) -> String {
+    format!("SAVEPOINT reeve_values; SET LOCAL row_security = off; {sql}; {UNDO}")
 }
 
 async fn rows(session: &mut PgConnection, sql: String) -> sqlx::Result<Vec<PgRow>> {

@@ -5,6 +5,7 @@
 
 pub mod audited_tables;
 pub mod baseline;
+mod casts;
 pub mod checkpoint;
 pub mod data_loss;
 pub mod extensions;

@@ -18,6 +18,9 @@ as_both_accounts!(a_migration_drops_only_what_is_empty_or_accepted, a_tools_drop
 const SCHEMA: &str = "CREATE EXTENSION citext; CREATE TYPE pair AS (a int, b int); CREATE DOMAIN code AS text;
     ALTER TABLE patient ADD unused text, ADD half pair DEFAULT ROW(1, NULL), ADD mail citext DEFAULT 'a', ADD spare code,
         ADD twice int GENERATED ALWAYS AS (id * 2) STORED;
+    CREATE TYPE mood AS ENUM ('ok'); CREATE DOMAIN whole AS int;
+    CREATE TABLE bill (due numeric(4, 2), paid numeric, seen timestamp, payer text, mood mood);
+    INSERT INTO bill VALUES (99.99, 20.00, '2026-01-01 10:00', 'Nguyen Lan', 'ok');
     CREATE SCHEMA lab; CREATE TABLE lab.test (id int); INSERT INTO lab.test VALUES (1);
     CREATE TABLE ward (id int PRIMARY KEY); CREATE TABLE bed (ward int REFERENCES ward); INSERT INTO bed VALUES (NULL);
     CREATE TABLE secret (body text, blank text); INSERT INTO secret VALUES ('a');
@@ -51,6 +54,13 @@ pub async fn a_migration_drops_only_what_is_empty_or_accepted(postgres: &Postgre
         ("ALTER TABLE patient DROP half", "column public.patient.half"),
         ("ALTER TABLE patient RENAME TO person; DROP TABLE person", "table public.person"),
         ("SET search_path = lab; DELETE FROM test", "table lab.test"),
+        ("ALTER TABLE bill ALTER due TYPE int", "column public.bill.due that do not fit int"),
+        ("ALTER TABLE bill ALTER due TYPE whole", "column public.bill.due that do not fit whole"),
+        ("ALTER TABLE bill ALTER seen SET DATA TYPE DATE", "column public.bill.seen that do not fit DATE"),
+        (
+            "ALTER TABLE bill ALTER payer TYPE varchar(5) USING payer::varchar(5)",
+            "column public.bill.payer that do not fit varchar(5)",
+        ),
         ("DROP SCHEMA lab CASCADE", "table lab.test"),
         ("DROP EXTENSION citext CASCADE", "column public.patient.mail"),
         ("TRUNCATE ward CASCADE", "table public.bed"),
@@ -66,18 +76,24 @@ pub async fn a_migration_drops_only_what_is_empty_or_accepted(postgres: &Postgre
     let preview =
         async |sql: &str| data_loss::preview(&postgres.server, &tenant.spec.id, &[], &Removal::of(sql)).await;
     assert_eq!(
-        preview("ALTER TABLE patient DROP unused, DROP name").await.unwrap(),
+        preview("ALTER TABLE patient DROP unused, DROP name").await.unwrap().found,
         ["column public.patient.name"]
     );
+    for sql in ["ALTER TABLE bill ALTER due TYPE whole", "ALTER TABLE bill DROP renamed"] {
+        let checked = preview(sql).await.unwrap();
+        assert!(checked.is_incomplete && checked.found.is_empty(), "{sql}");
+    }
     // Without BYPASSRLS, the preview must fail instead of finding no row.
     match preview("DROP TABLE secret").await {
-        Ok(found) => assert_eq!(found, ["table public.secret"]),
+        Ok(checked) => assert_eq!(checked.found, ["table public.secret"]),
         Err(error) => assert!(!postgres.is_superuser && error.code() == "42501", "{error}"),
     }
 
     let harmless =
         "ALTER TABLE patient DROP unused, DROP twice; DROP DOMAIN code CASCADE; DROP TABLE ward CASCADE;
-        DROP TABLE IF EXISTS absent; ALTER TABLE secret DROP blank;";
+        DROP TABLE IF EXISTS absent; ALTER TABLE secret DROP blank; CREATE TYPE feeling AS ENUM ('ok', 'ill');
+        ALTER TABLE bill ALTER paid TYPE int, ALTER seen TYPE timestamptz, ALTER payer TYPE varchar(10),
+            ALTER due TYPE numeric(9, 3), ALTER mood TYPE feeling USING (mood::text::feeling);";
     apply(postgres, &tenant, 3, harmless).await.unwrap();
     apply(postgres, &tenant, 4, "-- reeve:accept-data-loss\nDROP SCHEMA lab CASCADE").await.unwrap();
     let mut session = postgres.operator.control(tenant.database()).await.unwrap();
@@ -96,7 +112,10 @@ pub async fn a_tools_drops_are_told_from_its_renames(postgres: &Postgres) {
     };
     let renamed = dump("V002__rename", "ALTER TABLE patient RENAME name TO title").await;
     data_loss::protect_from_tool(server, &tenant.spec.id, &renamed).await.unwrap();
-    let replaced = dump("V003__retype", "ALTER TABLE patient DROP title, ADD name varchar(9)").await;
+    let cut = dump("V003__cut", "ALTER TABLE patient ALTER title TYPE varchar(1) USING 'a'").await;
+    let error = data_loss::protect_from_tool(server, &tenant.spec.id, &cut).await.unwrap_err();
+    assert!(error.to_string().contains("patient.name that do not fit character varying(1)"), "{error}");
+    let replaced = dump("V004__retype", "ALTER TABLE patient DROP title, ADD name varchar(9)").await;
     let error = data_loss::protect_from_tool(server, &tenant.spec.id, &replaced).await.unwrap_err();
     assert!(error.code() == "DATA_LOSS" && error.to_string().contains("public.patient.name"), "{error}");
 }

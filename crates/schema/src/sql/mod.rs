@@ -15,6 +15,7 @@ mod routine_grants;
 mod split;
 mod squawk;
 mod transactions;
+mod type_changes;
 mod units;
 
 pub use self::column_options::without_internal_options;

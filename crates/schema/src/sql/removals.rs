@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::Statement;
 use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use super::units::qualified_name;
+use super::{Statement, type_changes};
 use crate::sections::Section;
 
 /// The comment with which a file accepts the loss of the values that it removes.
@@ -26,6 +26,8 @@ pub enum Removal {
     Rows { table: String, cascades: bool },
     /// `column` has no quotes.
     Column { table: String, column: String },
+    /// The values of a column that do not survive a cast to each of `types` in turn.
+    Cast { table: String, column: String, types: Vec<String> },
     /// The tables and columns that `DROP ... CASCADE` drops together with the named object.
     Dependents { of: Container, name: String },
     /// A table or column whose name is computed at run time.
@@ -50,7 +52,7 @@ impl Removal {
         }
         let all = tokens(sql);
         if !is_any(verb.as_ref(), &["do"]) {
-            return in_statement(KeywordMatcher(&outer(&all)));
+            return in_statement(&all);
         }
         strings(&all).iter().flat_map(|body| in_block(body)).collect()
     }
@@ -78,9 +80,9 @@ pub(super) fn mark(statements: &mut [Statement], section: &Section<'_>) {
     for statement in statements {
         statement.removes = Removal::of(&statement.sql);
         statement.removes.retain(|removal| match removal {
-            Removal::Rows { table, cascades: false } | Removal::Column { table, .. } => {
-                !created.contains(table)
-            }
+            Removal::Rows { table, cascades: false }
+            | Removal::Column { table, .. }
+            | Removal::Cast { table, .. } => !created.contains(table),
             _ => true,
         });
         created.extend(created_table(&statement.sql));
@@ -113,7 +115,7 @@ fn in_block(body: &str) -> Vec<Removal> {
     for piece in tokens(body).split(|token| token.is(";")) {
         let words = outer(piece);
         for at in (0..words.len()).filter(|at| *at == 0 || is_any(words.get(at - 1), &BLOCK_WORDS)) {
-            found.extend(in_statement(KeywordMatcher(&words[at..])));
+            found.extend(in_statement(from(piece, &words[at])));
         }
         let executed = KeywordMatcher(piece).find(&["execute"]);
         // A trigger's `EXECUTE FUNCTION` runs nothing yet.
@@ -121,7 +123,7 @@ fn in_block(body: &str) -> Vec<Removal> {
         {
             Some([text]) if is_string(text) => {
                 for statement in tokens(&text.value()).split(|token| token.is(";")) {
-                    found.extend(in_statement(KeywordMatcher(&outer(statement))));
+                    found.extend(in_statement(statement));
                 }
             }
             Some(parts) if may_remove(&strings(parts).join(" ")) => found.push(Removal::Computed),
@@ -143,7 +145,9 @@ fn may_remove(text: &str) -> bool {
         || (words.starts(&["alter", "table"]) && (0..all.len()).any(drops_column))
 }
 
-fn in_statement(words: KeywordMatcher<'_>) -> Vec<Removal> {
+fn in_statement(all: &[Token<'_>]) -> Vec<Removal> {
+    let top = outer(all);
+    let words = KeywordMatcher(&top);
     let cascades = is_any(words.0.last(), &["cascade"]);
     let rows = |list: KeywordMatcher<'_>, cascades: bool| -> Vec<Removal> {
         names(list).into_iter().map(|table| Removal::Rows { table, cascades }).collect()
@@ -154,7 +158,7 @@ fn in_statement(words: KeywordMatcher<'_>) -> Vec<Removal> {
         rows(list.skip(&["table"]), cascades)
     } else if let Some(rest) = words.after(&["delete", "from"]).filter(|rest| !rest.has(&["where"])) {
         rows(rest, false).into_iter().take(1).collect()
-    } else if let Some(rest) = words.after(&["alter", "table"]) {
+    } else if let Some(rest) = KeywordMatcher(all).after(&["alter", "table"]) {
         columns(rest.skip(&["if", "exists"]).skip(&["only"]))
     } else if let Some((of, list)) = words.after(&["drop"]).filter(|_| cascades).and_then(container) {
         names(list).into_iter().map(|name| Removal::Dependents { of, name }).collect()
@@ -171,7 +175,21 @@ fn columns(words: KeywordMatcher<'_>) -> Vec<Removal> {
         let (column, _) = rest.skip(&["column"]).skip(&["if", "exists"]).value()?;
         Some(Removal::Column { table: qualified_name(words), column })
     };
-    actions.0.split(|word| word.is(",")).filter_map(dropped).collect()
+    let cast = |action: &[Token<'_>]| {
+        let (column, types) = type_changes::of(action)?;
+        Some(Removal::Cast { table: qualified_name(words), column, types })
+    };
+    let mut depth = 0usize;
+    let each = actions.0.split(|word| {
+        depth = (depth + usize::from(word.is("("))).saturating_sub(usize::from(word.is(")")));
+        depth == 0 && word.is(",")
+    });
+    each.filter_map(|action| dropped(action).or_else(|| cast(action))).collect()
+}
+
+/// The tokens from `first` on.
+fn from<'a>(all: &'a [Token<'a>], first: &Token<'_>) -> &'a [Token<'a>] {
+    &all[all.partition_point(|token| token.start < first.start)..]
 }
 
 fn container(words: KeywordMatcher<'_>) -> Option<(Container, KeywordMatcher<'_>)> {
@@ -226,6 +244,9 @@ impl fmt::Display for Removal {
             Removal::Rows { table, cascades: false } => write!(f, "table {table}"),
             Removal::Rows { table, cascades: true } => write!(f, "table {table} and those that refer to it"),
             Removal::Column { table, column } => write!(f, "column {table}.{column}"),
+            Removal::Cast { table, column, types } => {
+                write!(f, "the values of column {table}.{column} that do not fit {}", types.join(", then "))
+            }
             Removal::Dependents { name, .. } => write!(f, "what depends on {name}"),
             Removal::Computed => f.write_str("an object whose name is computed"),
         }

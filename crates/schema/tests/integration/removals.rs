@@ -18,6 +18,18 @@ fn statements_that_remove_values_name_their_tables_and_columns() {
             "column a.t.a; column a.t.b",
         ),
         ("ALTER TABLE t DROP CONSTRAINT c, ALTER a DROP NOT NULL, ADD b numeric(5, 2)", ""),
+        (
+            "ALTER TABLE t ALTER COLUMN a SET DATA TYPE numeric(5,2), ALTER b TYPE int USING b::int * 2",
+            "the values of column t.a that do not fit numeric(5, 2)",
+        ),
+        (
+            r#"ALTER TABLE t ALTER a TYPE s."E" USING (CAST("a" AS character varying(3))::s."E")"#,
+            r#"the values of column t.a that do not fit character varying(3), then s."E""#,
+        ),
+        (
+            "ALTER TABLE t ALTER a TYPE date USING a::timestamp AT TIME ZONE 'UTC', ALTER b TYPE int USING c",
+            "",
+        ),
         ("DROP TABLE IF EXISTS a, s.b CASCADE", "table a; table s.b"),
         ("TRUNCATE TABLE ONLY a CASCADE", "table a and those that refer to it"),
         ("DELETE FROM a USING b, c", "table a"),

@@ -36,6 +36,12 @@ const TARGETS: &str = "SELECT DISTINCT format('%I.%I', n.nspname, c.relname), qu
 /// Continues `doomed` as `DROP ... CASCADE` does.
 const DEPENDENTS: &str = " UNION SELECT classid, objid, objsubid FROM doomed \
     JOIN pg_depend ON (refclassid, refobjid) = (catalog, id) AND part IN (0, refobjsubid)";
+/// Continues `doomed` with what stores a type, also inside an array, a domain or another composite type.
+const STORING: &str = " UNION SELECT next.* FROM doomed, LATERAL ( \
+    SELECT classid, objid, objsubid FROM pg_depend \
+        WHERE (refclassid, refobjid) = (catalog, id) AND catalog = 'pg_type'::regclass \
+    UNION ALL SELECT 'pg_type'::regclass::oid, reltype, 0 FROM pg_class \
+        WHERE (tableoid, oid) = (catalog, id)) AS next";
 /// Continues `doomed` as `TRUNCATE ... CASCADE` does.
 const REFERRING: &str =
     " UNION SELECT catalog, conrelid, 0 FROM doomed JOIN pg_constraint ON confrelid = id AND contype = 'f'";
@@ -278,6 +284,7 @@ async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<
         Removal::Rows { table, .. } | Removal::Column { table, .. } | Removal::Cast { table, .. } => {
             ("pg_class", by_name("to_regclass", table), "")
         }
+        Removal::Attribute { of, .. } => ("pg_type", by_name("to_regtype", of), STORING),
         Removal::Dependents { of, name } => match of {
             Container::Schema => ("pg_namespace", by_name("to_regnamespace", name), DEPENDENTS),
             Container::Type => ("pg_type", by_name("to_regtype", name), DEPENDENTS),
@@ -299,6 +306,10 @@ async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<
             "attnum::int4 FROM pg_attribute WHERE attrelid = '{id}' AND attnum > 0 AND attname = {}::name",
             ledger::text(column)
         ),
+        Removal::Attribute { attribute, .. } => format!(
+            "0 FROM pg_type t JOIN pg_attribute ON attrelid = typrelid WHERE t.oid = '{id}' AND attname = {}::name",
+            ledger::text(attribute)
+        ),
         _ => "0".to_owned(),
     };
     if rows(session, without_effects(&format!("SELECT {root}"))).await?.is_empty() {
@@ -311,12 +322,14 @@ async fn targets(session: &mut PgConnection, removal: &Removal) -> sqlx::Result<
     let mut all = Vec::new();
     for row in rows(session, without_effects(&query)).await? {
         let of_type = row.try_get::<Option<i64>, _>(3)?.zip(row.try_get::<Option<String>, _>(4)?);
-        all.push(Target {
-            table: row.try_get(0)?,
-            column: row.try_get(1)?,
-            is_forced: row.try_get(2)?,
-            of_type,
-        });
+        let mut column: Option<String> = row.try_get(1)?;
+        // Where the type is nested in another, any value of the column counts.
+        if let Removal::Attribute { attribute, .. } = removal
+            && of_type.as_ref().is_some_and(|(of, _)| *of == id)
+        {
+            column = column.map(|column| format!("({column}).{}", quoted(attribute)));
+        }
+        all.push(Target { table: row.try_get(0)?, column, is_forced: row.try_get(2)?, of_type });
     }
     Ok(Some(all))
 }

@@ -61,6 +61,9 @@ pub async fn a_migration_drops_only_what_is_empty_or_accepted(postgres: &Postgre
             "ALTER TABLE bill ALTER payer TYPE varchar(5) USING payer::varchar(5)",
             "column public.bill.payer that do not fit varchar(5)",
         ),
+        ("ALTER TYPE pair DROP ATTRIBUTE a", "column public.patient.(half).\"a\""),
+        ("UPDATE patient SET name = NULL", "column public.patient.name"),
+        ("WITH g AS (DELETE FROM bed RETURNING *) SELECT count(*) FROM g", "table public.bed"),
         ("DROP SCHEMA lab CASCADE", "table lab.test"),
         ("DROP EXTENSION citext CASCADE", "column public.patient.mail"),
         ("TRUNCATE ward CASCADE", "table public.bed"),
@@ -91,7 +94,7 @@ pub async fn a_migration_drops_only_what_is_empty_or_accepted(postgres: &Postgre
 
     let harmless =
         "ALTER TABLE patient DROP unused, DROP twice; DROP DOMAIN code CASCADE; DROP TABLE ward CASCADE;
-        DROP TABLE IF EXISTS absent; ALTER TABLE secret DROP blank; CREATE TYPE feeling AS ENUM ('ok', 'ill');
+        ALTER TYPE pair DROP ATTRIBUTE b; DROP TABLE IF EXISTS absent; ALTER TABLE secret DROP blank; CREATE TYPE feeling AS ENUM ('ok', 'ill');
         ALTER TABLE bill ALTER paid TYPE int, ALTER seen TYPE timestamptz, ALTER payer TYPE varchar(10),
             ALTER due TYPE numeric(9, 3), ALTER mood TYPE feeling USING (mood::text::feeling);";
     apply(postgres, &tenant, 3, harmless).await.unwrap();

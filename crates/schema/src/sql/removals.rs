@@ -28,6 +28,8 @@ pub enum Removal {
     Column { table: String, column: String },
     /// The values of a column that do not survive a cast to each of `types` in turn.
     Cast { table: String, column: String, types: Vec<String> },
+    /// An attribute of the composite type `of`, wherever that type is stored. `attribute` has no quotes.
+    Attribute { of: String, attribute: String },
     /// The tables and columns that `DROP ... CASCADE` drops together with the named object.
     Dependents { of: Container, name: String },
     /// A table or column whose name is computed at run time.
@@ -47,7 +49,7 @@ impl Removal {
     /// What one statement removes. A `DO` block counts as running all of its statements.
     pub fn of(sql: &str) -> Vec<Removal> {
         let verb = Lexer::new(sql).find(|token| token.class != Class::Comment);
-        if !is_any(verb.as_ref(), &["alter", "delete", "do", "drop", "truncate"]) {
+        if !is_any(verb.as_ref(), &["alter", "delete", "do", "drop", "truncate", "update", "with"]) {
             return Vec::new();
         }
         let all = tokens(sql);
@@ -146,6 +148,32 @@ fn may_remove(text: &str) -> bool {
 }
 
 fn in_statement(all: &[Token<'_>]) -> Vec<Removal> {
+    if !is_any(all.first(), &["with"]) {
+        return in_plain_statement(all);
+    }
+    let inserts = ["insert", "merge"].into_iter().any(|verb| KeywordMatcher(all).has(&[verb, "into"]));
+    let (top, mut found, mut name) = (outer(all), Vec::new(), String::new());
+    for three in top.windows(3) {
+        if is_any(three.first(), &["with", "recursive", ","]) {
+            name = three[1].value();
+        }
+        if is_any(three.first(), &["as", "materialized"]) && three[1].is("(") {
+            let rest = from(all, &three[2]);
+            let query = &from(all, &three[1])[1..];
+            let query = &query[..query.len() - rest.len()];
+            let query = query.split_last().map_or(query, |(_, inner)| inner);
+            // Deleted rows that the statement inserts elsewhere are moved.
+            let is_read = rest.iter().any(|word| word.value() == name);
+            if !(inserts && is_read && is_any(query.first(), &["delete"])) {
+                found.extend(in_plain_statement(query));
+            }
+            found.extend(in_plain_statement(rest));
+        }
+    }
+    found
+}
+
+fn in_plain_statement(all: &[Token<'_>]) -> Vec<Removal> {
     let top = outer(all);
     let words = KeywordMatcher(&top);
     let cascades = is_any(words.0.last(), &["cascade"]);
@@ -160,11 +188,34 @@ fn in_statement(all: &[Token<'_>]) -> Vec<Removal> {
         rows(rest, false).into_iter().take(1).collect()
     } else if let Some(rest) = KeywordMatcher(all).after(&["alter", "table"]) {
         columns(rest.skip(&["if", "exists"]).skip(&["only"]))
+    } else if let Some(rest) = words.after(&["update"]).filter(|rest| !rest.has(&["where"])) {
+        emptied(rest.skip(&["only"]))
+    } else if let Some(rest) = words.after(&["alter", "type"]) {
+        let dropped = |action: &[Token<'_>]| {
+            let name = KeywordMatcher(action).find(&["drop", "attribute"])?.skip(&["if", "exists"]);
+            Some(Removal::Attribute { of: qualified_name(rest), attribute: name.value()?.0 })
+        };
+        rest.0.split(|word| word.is(",")).filter_map(dropped).collect()
     } else if let Some((of, list)) = words.after(&["drop"]).filter(|_| cascades).and_then(container) {
         names(list).into_iter().map(|name| Removal::Dependents { of, name }).collect()
     } else {
         Vec::new()
     }
+}
+
+/// The columns that an `UPDATE` sets to NULL.
+fn emptied(words: KeywordMatcher<'_>) -> Vec<Removal> {
+    // The `UPDATE SET` of a `MERGE` names no table.
+    let Some(list) = words.find(&["set"]).filter(|_| !words.starts(&["set"])) else {
+        return Vec::new();
+    };
+    let to_null = |assignment: &[Token<'_>]| {
+        let (column, rest) = KeywordMatcher(assignment).value()?;
+        let next = rest.after(&["=", "null"])?.0.first();
+        (next.is_none() || is_any(next, &["::", "from", "returning"]))
+            .then(|| Removal::Column { table: qualified_name(words), column })
+    };
+    list.0.split(|word| word.is(",")).filter_map(to_null).collect()
 }
 
 fn columns(words: KeywordMatcher<'_>) -> Vec<Removal> {
@@ -247,6 +298,7 @@ impl fmt::Display for Removal {
             Removal::Cast { table, column, types } => {
                 write!(f, "the values of column {table}.{column} that do not fit {}", types.join(", then "))
             }
+            Removal::Attribute { of, attribute } => write!(f, "attribute {of}.{attribute}"),
             Removal::Dependents { name, .. } => write!(f, "what depends on {name}"),
             Removal::Computed => f.write_str("an object whose name is computed"),
         }

@@ -34,6 +34,13 @@ fn statements_that_remove_values_name_their_tables_and_columns() {
         ("TRUNCATE TABLE ONLY a CASCADE", "table a and those that refer to it"),
         ("DELETE FROM a USING b, c", "table a"),
         ("DELETE FROM a WHERE id = 1", ""),
+        ("WITH g AS (DELETE FROM t RETURNING *) SELECT count(*) FROM g", "table t"),
+        ("WITH g AS (DELETE FROM t RETURNING *) INSERT INTO u SELECT * FROM g", ""),
+        ("WITH g AS (DELETE FROM t), h AS (SELECT 1) INSERT INTO u TABLE h", "table t"),
+        ("WITH g AS (DELETE FROM t WHERE a) DELETE FROM u", "table u"),
+        ("UPDATE t SET a = NULL, b = f(1, NULL), c = NULL::int", "column t.a; column t.c"),
+        ("UPDATE t SET a = NULL WHERE a = ''", ""),
+        ("ALTER TYPE s.addr DROP ATTRIBUTE IF EXISTS city, ADD ATTRIBUTE b int", "attribute s.addr.city"),
         (
             "DROP SCHEMA lab CASCADE; DROP DOMAIN s.code CASCADE",
             "what depends on lab; what depends on s.code",

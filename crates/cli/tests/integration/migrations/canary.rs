@@ -27,7 +27,10 @@ pub async fn is_watched_in_the_servers_log(fleet: &Fleet) -> Result<()> {
     let canary = &healthy["errors"]["tenants"][0];
     ensure!(canary["slug"] == "notes-busy" && canary["since"].as_u64() > Some(0), "{healthy}");
 
+    // The canary is the rollout's only tenant.
+    app.expect("tenant pin notes-idle", 0, &[])?;
     breaks(&app, "4_rename.sql", "42703 missing column").await?;
+    app.expect("tenant unpin notes-idle", 0, &[])?;
     app.expect_versions("notes-busy=4 notes-idle=3")
 }
 

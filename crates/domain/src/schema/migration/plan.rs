@@ -45,7 +45,7 @@ impl fmt::Display for Reason {
             Reason::Soak { left_ms } => write!(f, "the next wave starts in {} s", left_ms.div_ceil(1000)),
             Reason::Watch { left_ms } => {
                 let left_s = left_ms.div_ceil(1000);
-                write!(f, "watching the migrated tenants for errors; the next wave starts in {left_s} s")
+                write!(f, "watching the migrated tenants for errors; {left_s} s left")
             }
             Reason::ErrorCheck => write!(f, "checking the errors of the previous wave"),
             Reason::Busy { tenant, operation } => {
@@ -72,7 +72,7 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
             _ => {}
         }
     }
-    if running.is_empty() && waiting.is_empty() {
+    if running.is_empty() && waiting.is_empty() && !rollout.is_watching() {
         return Decision::EndWave;
     }
     if now < rollout.wave_opens {

@@ -119,7 +119,7 @@ fn start_migration(
 }
 
 fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
-    match rollout.count(state).first_unfinished() {
+    match rollout.count(state).first_unfinished().or_else(|| rollout.wave_for_last_watch(state)) {
         Some(wave) if wave <= rollout.wave => return Change::none(),
         Some(wave) => {
             let watch_ms = rollout.watch_after_wave(state);
@@ -130,6 +130,7 @@ fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
             rollout.progressed = rollout.wave_opens;
             rollout.awaits_error_check = watch_ms.is_some();
         }
+        None if rollout.is_watching() => return Change::none(),
         None => {
             let status = if rollout.is_rolling_back { Status::RolledBack } else { Status::Done };
             rollout.end(state, at, status);

@@ -57,7 +57,7 @@ impl Watch {
 }
 
 impl Start {
-    /// The tenants whose traffic matters to this order. There are none if no wave would follow another.
+    /// The tenants whose traffic matters to this order. There are none if it asks for one wave without a canary.
     pub fn watchable<'a>(&self, state: &'a State) -> Vec<&'a Tenant> {
         let is_one_wave = self.canary == Canary::Count(0) && self.waves == [WaveRule::Percent(100)];
         if is_one_wave || state.cluster.version < RELEASE_0_5 || super::open(state, &self.channel).is_some() {
@@ -72,10 +72,8 @@ impl Start {
                 && self.selection.holds(state, tenant)
                 && (is_exec || tenant.schema.applied < newest || versions::lacks_repeatables(state, tenant))
         };
-        let mut due: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_due).collect();
-        let is_alone = due.len() < 2;
-        due.retain(|tenant| !is_alone && tenant.status == Status::Active);
-        due
+        let due = state.tenants.values().map(AsRef::as_ref).filter(is_due);
+        due.filter(|tenant| tenant.status == Status::Active).collect()
     }
 }
 
@@ -95,6 +93,22 @@ impl Rollout {
             (false, Some(_)) => Some(self.soak_ms),
             (false, None) => self.watch_ms.filter(|_| self.tenants(state).any(is_busy)),
         }
+    }
+
+    /// The first wave with traffic is watched even if no tenant follows it. Returns the empty wave in which the rollout
+    /// then waits.
+    pub(super) fn wave_for_last_watch(&self, state: &State) -> Option<u32> {
+        let busy = self
+            .tenants(state)
+            .filter(|(tenant, _, stage)| *stage == Stage::Done && self.has_traffic(&tenant.id));
+        let is_first = busy.map(|(_, wave, _)| wave).min() == Some(self.wave);
+        let last = self.waves.len().saturating_sub(1) as u32;
+        (is_first && !self.is_rolling_back && self.wave < last).then_some(last)
+    }
+
+    /// Whether the rollout must not end yet, even if it has no tenant left to migrate.
+    pub fn is_watching(&self) -> bool {
+        self.awaits_error_check && self.watch_ms.is_some()
     }
 
     /// When the watch of the previous wave ends. The soak time may go on for longer than the agents can compare.
@@ -133,7 +147,9 @@ impl Ranks {
     /// has traffic goes ahead of that wave.
     pub(super) fn add_busy_canary(&self, waves: &mut Vec<(String, Vec<&Tenant>)>) {
         let first = waves.iter().position(|(_, tenants)| tenants.iter().any(|tenant| self.has(tenant)));
-        if let Some(index) = first.filter(|index| *index > 0 && waves[*index].1.len() > 1) {
+        // Nothing is watched after the last wave, which may become empty.
+        let needs_canary = |index: &usize| waves[*index].1.len() > 1 || *index + 1 == waves.len();
+        if let Some(index) = first.filter(|index| *index > 0).filter(needs_canary) {
             self.put_first(&mut waves[index].1, 1);
             let canary = waves[index].1.remove(0);
             waves.insert(index, (BUSY_CANARY.to_owned(), vec![canary]));

@@ -63,7 +63,7 @@ fn the_best_canary_is_the_busiest_small_tenant_that_is_in_use() {
 }
 
 #[test]
-fn traffic_matters_only_if_one_wave_can_follow_another() {
+fn traffic_matters_unless_all_tenants_go_at_once() {
     let mut world = cluster();
     assert_eq!(with_traffic(&[]).watchable(&world.state).len(), 6);
     let all_at_once = Start { waves: vec![WaveRule::Percent(100)], ..one_wave() };
@@ -92,6 +92,19 @@ fn an_idle_canary_is_followed_by_one_busy_tenant() {
     succeed(&mut world, &tenant(5));
     round(&mut world);
     assert!(latest(&world).awaits_error_check);
+}
+
+#[test]
+fn a_canary_is_watched_even_if_no_wave_follows() {
+    let order = Start { canary: Canary::Count(6), per_instance: 6, ..with_traffic(&[5]) };
+    let mut world = after_first_wave(cluster(), order);
+    assert_eq!(versions(&world), [7; 6]);
+    assert!(matches!(decide(&world, &AGENTS), Decision::Wait(Reason::Watch { .. })));
+    advance(&mut world, Move::EndWave);
+    assert!(latest(&world).is_open());
+    advance(&mut world, Move::ErrorsChecked { wave: 1, problem: None });
+    advance(&mut world, Move::EndWave);
+    assert!(!latest(&world).is_open());
 }
 
 #[test]

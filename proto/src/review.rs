@@ -51,6 +51,7 @@ impl v1::Review {
             description: describe(*kind),
             flag: format!("--{}", kind.flag()),
             accepted: accepted.contains(*kind),
+            advisory: found.iter().all(|one| one.kind != *kind || one.is_advisory),
         });
         v1::Review { consequences: consequences.collect(), approval_policy: String::new() }
     }
@@ -66,7 +67,8 @@ impl v1::Review {
 
     /// Fails unless every consequence is accepted.
     pub fn check(&self) -> Result<(), Status> {
-        let open: Vec<&v1::Consequence> = self.consequences.iter().filter(|one| !one.accepted).collect();
+        let open: Vec<&v1::Consequence> =
+            self.consequences.iter().filter(|one| !one.accepted && !one.advisory).collect();
         if open.is_empty() {
             return Ok(());
         }

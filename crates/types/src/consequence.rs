@@ -72,7 +72,12 @@ impl Kind {
     }
 
     pub fn because(self, description: impl Into<String>) -> Consequence {
-        Consequence { kind: self, description: description.into() }
+        Consequence { kind: self, description: description.into(), is_advisory: false }
+    }
+
+    /// Harm that only a later step can find. A dry run lists it, but the call needs no acceptance.
+    pub fn perhaps(self, description: impl Into<String>) -> Consequence {
+        Consequence { is_advisory: true, ..self.because(description) }
     }
 }
 
@@ -82,6 +87,8 @@ pub struct Consequence {
     pub kind: Kind,
     /// What would happen, with names and counts. It holds no tenant data, and names no flag.
     pub description: String,
+    /// See [`Kind::perhaps`].
+    pub is_advisory: bool,
 }
 
 /// The kinds that a caller accepts.

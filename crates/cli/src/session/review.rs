@@ -74,15 +74,18 @@ struct ConsequenceView {
     description: String,
     flag: String,
     accepted: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    advisory: bool,
 }
 
 impl From<v1::Review> for ReviewView {
     fn from(review: v1::Review) -> ReviewView {
-        let view = |v1::Consequence { kind, description, flag, accepted }| ConsequenceView {
+        let view = |v1::Consequence { kind, description, flag, accepted, advisory }| ConsequenceView {
             kind,
             description,
             flag,
             accepted,
+            advisory,
         };
         let consequences = review.consequences.into_iter().map(view).collect();
         ReviewView { consequences, approval_policy: review.approval_policy }
@@ -93,6 +96,9 @@ impl ReviewView {
     pub fn text(&self) -> String {
         let line = |one: &ConsequenceView| match one.accepted {
             true => format!("consequence: {} (accepted by {})", one.description, one.flag),
+            false if one.advisory => {
+                format!("possible consequence: {} ({} would accept it)", one.description, one.flag)
+            }
             false => format!("consequence: {} (needs {})", one.description, one.flag),
         };
         let mut lines: Vec<String> = self.consequences.iter().map(line).collect();

@@ -227,6 +227,13 @@ impl Plan {
 
 impl Show for Plan {
     fn page(&self) -> Page {
+        // What the up files drop depends on the tenant's values, so the review lists it.
+        if self.from_version < self.to_version {
+            let row =
+                |file: &PlannedFile| vec![file.name.clone(), file.direction.to_owned(), file.path.clone()];
+            return table([col("VERSION"), col("DIRECTION"), col("FILE")], self.files.iter().map(row))
+                .or("no versioned migration would run");
+        }
         let row = |file: &PlannedFile| {
             vec![file.name.clone(), file.direction.to_owned(), file.path.clone(), file.drops.join(", ")]
         };

@@ -29,12 +29,15 @@ pub async fn values_are_dropped_only_if_accepted(fleet: &Fleet) -> Result<()> {
     // The check before the start cannot follow a rename, so each tenant's migration has to check again.
     let hidden = r#"ALTER TABLE "Patient" RENAME allergy TO gone; ALTER TABLE "Patient" DROP gone;"#;
     app.push(&[("3_rename.sql", hidden)])?;
+    let unchecked = ["not checked for values in tenant late", "--accept-data-loss would accept it"];
+    app.expect("tenant migrate late --dry-run", 0, &unchecked)?;
     let paused = ["would drop a tenant's values", "3_rename.sql:1", "--accept-data-loss"];
     app.expect("rollout start drops --canary 0 --waves 100% --max-failures 100% --wait", 9, &paused)?;
     for slug in ["filled", "late"] {
         app.expect_sql(slug, ALLERGY, "penicillin").await?;
     }
     app.expect("tenant migrate late --accept-data-loss", 0, &[])?;
+    app.expect("rollout resume drops --dry-run", 0, &["filled have stopped because they would drop values"])?;
     app.expect("rollout resume drops --accept-data-loss --wait", 0, &["3 of 3 done"])?;
 
     app.onboard("vn", &["new"]).await?;

@@ -135,7 +135,44 @@ pub fn of_unchecked(tenants: &[&Pending], objects: &BTreeSet<String>) -> Option<
 /// What a dry run says about unchecked tenants whose migrations will look for values themselves.
 pub fn of_checked_later(tenants: &[&Pending], objects: &BTreeSet<String>) -> Option<Consequence> {
     let later = "; their migrations can start without an acceptance, and then stop if they find values";
-    of_unchecked(tenants, objects).map(|found| Kind::DataLoss.because(found.description + later))
+    of_unchecked(tenants, objects).map(|found| Kind::DataLoss.perhaps(found.description + later))
+}
+
+/// What a dry run of `rollout exec` says about a version whose template has not been built.
+pub fn of_unbuilt(plan: &Plan) -> Consequence {
+    let tenants = counted(&plan.tenants.iter().collect::<Vec<_>>());
+    Kind::DataLoss.perhaps(format!(
+        "not checked whether the new version drops values in {tenants}, because a dry run does not run the tool"
+    ))
+}
+
+/// What a dry run says about the tenants that an order would retry after their migrations have found values. Their
+/// files may have been corrected since.
+pub fn of_stopped(state: &State, order: &Order) -> Option<Consequence> {
+    let paused = match order {
+        Order::ManageRollout(rollout::Manage {
+            rollout: name,
+            action: rollout::Action::Resume { skip_failed: false, .. },
+            ..
+        }) => rollout::find(state, name).ok()?,
+        Order::ExecRollout(exec) if !exec.skip_failed => rollout::open(state, &exec.start.channel)?,
+        _ => return None,
+    };
+    let has_stopped = |tenant: &Tenant| {
+        paused
+            .failures
+            .get(&tenant.id)
+            .is_some_and(|failure| failure.code == DATA_LOSS && !failure.is_skipped)
+    };
+    let stopped =
+        paused.tenants(state).filter(|(tenant, _, stage)| *stage == Stage::Failed && has_stopped(tenant));
+    let slugs: BTreeSet<&str> = stopped.map(|(tenant, ..)| tenant.slug.as_str()).collect();
+    let text = format!(
+        "the migrations of {} have stopped because they would drop values, and stop again unless that is accepted or \
+         they have been corrected",
+        some_names(&slugs)
+    );
+    (!slugs.is_empty()).then(|| Kind::DataLoss.perhaps(text))
 }
 
 fn counted(tenants: &[&Pending]) -> String {

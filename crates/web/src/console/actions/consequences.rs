@@ -29,7 +29,8 @@ pub(super) fn field(visit: &Visit, review: &v1::Review) -> Field {
     match review.consequences.is_empty() {
         true => Field::hidden("accept", visit.field("accept")),
         false => {
-            Field::checkbox("accept", visit.t("I accept these consequences"), &review.kinds()).required()
+            let field = Field::checkbox("accept", visit.t("I accept these consequences"), &review.kinds());
+            if review.consequences.iter().all(|one| one.advisory) { field } else { field.required() }
         }
     }
 }
@@ -37,7 +38,7 @@ pub(super) fn field(visit: &Visit, review: &v1::Review) -> Field {
 /// Adds the flags that accept the consequences to a command's words.
 pub(super) fn add_flags(words: &mut Vec<String>, review: &v1::Review) {
     for one in &review.consequences {
-        if !words.contains(&one.flag) {
+        if !one.advisory && !words.contains(&one.flag) {
             words.push(one.flag.clone());
         }
     }

@@ -94,6 +94,9 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
         return super::answer(session, planned, args.trial, "started", false).await;
     }
 
+    // The real call checks what the dry run could not.
+    session.take_review();
+
     let runner = Runner::new(session, args.command)?;
     let mut started = None;
     let work = async {

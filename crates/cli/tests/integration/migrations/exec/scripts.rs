@@ -33,6 +33,7 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     app.expect("tenant migrate a-vn", 2, &["reeve rollout exec code --name 1.2"])?;
     app.expect("audit tail --shard fleet --limit 1000", 0, &["rollout.exec"])?;
 
+    app.exec_script("9.9 --dry-run", "exit 1", 0, &["not checked whether the new version drops values"])?;
     let drops = "psql -Xq -v ON_ERROR_STOP=1 -c 'ALTER TABLE app.ward DROP name'";
     app.exec_script("1.3", drops, 4, &["drop values in 3 tenants", "column app.ward.name"])?;
     app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy").await?;

@@ -33,7 +33,8 @@ const OBJECT_CHARS_MAX: usize = 200;
 /// What an order would drop.
 enum Risk {
     Nothing,
-    GoingBack(Consequence),
+    /// No agent can add to this.
+    Known(Consequence),
     Drops(Box<Plan>, Statements),
 }
 
@@ -66,12 +67,13 @@ pub(super) async fn find(
 ) -> Result<Option<Found>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
+    let stopped = validate_only.then(|| data_loss::of_stopped(&state, order)).flatten();
     let planned = order.clone();
     // Planning may read every tenant, and parses files.
     let risk = tokio::task::spawn_blocking(move || risk(&state, &planned)).await;
     let found = match risk.map_err(|error| status::internal("reading the migration files", &error))? {
         Risk::Nothing => Vec::new(),
-        Risk::GoingBack(consequence) => vec![consequence],
+        Risk::Known(consequence) => vec![consequence],
         // No answer could change the result of a call that accepts the loss.
         Risk::Drops(plan, statements) if !is_enforced || (is_accepted && !validate_only) => {
             describe(&plan, &statements, &[], true)
@@ -82,7 +84,8 @@ pub(super) async fn find(
             describe(&plan, &statements, &answers, validate_only)
         }
     };
-    Ok(Some(Found { consequences: found, records_acceptance: is_enforced && is_accepted }))
+    let consequences = stopped.into_iter().chain(found).collect();
+    Ok(Some(Found { consequences, records_acceptance: is_enforced && is_accepted }))
 }
 
 fn risk(state: &State, order: &Order) -> Risk {
@@ -99,12 +102,15 @@ fn risk(state: &State, order: &Order) -> Risk {
         };
         if plan.is_down {
             drops.extend(down_drops(state, &channel, version).unwrap_or_default());
+        } else if channel.layout == code_migrations::LAYOUT && version.file.checksum.is_empty() {
+            // The file is the placeholder of a dry run.
+            return Risk::Known(data_loss::of_unbuilt(&plan));
         } else if let Some(found) = removing(state, &channel, version).filter(|found| !found.is_empty()) {
             statements.insert(number, found);
         }
     }
     if plan.is_down {
-        return Risk::GoingBack(plan.going_back(&drops));
+        return Risk::Known(plan.going_back(&drops));
     }
     plan.tenants.retain(|one| one.versions.iter().any(|version| statements.contains_key(version)));
     if plan.tenants.is_empty() { Risk::Nothing } else { Risk::Drops(Box::new(plan), statements) }

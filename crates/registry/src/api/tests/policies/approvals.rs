@@ -31,6 +31,29 @@ pub(super) async fn listed(who: &Channel, include_ended: bool) -> Vec<v1::Approv
     response.unwrap().into_inner().approvals
 }
 
+/// A trial and a template need an agent that can fetch pushed files.
+async fn join_fetching_agent(fleet: &Fleet) -> FakeAgent {
+    let endpoint = v1::Endpoint { network: "default".into(), host: "127.0.0.1".into(), port: 54322 };
+    let facts = v1::MemberFacts {
+        endpoints: vec![endpoint],
+        postgres_version: "16.4".into(),
+        postgres_up: true,
+        system_identifier: "8".into(),
+        config: Some(Default::default()),
+        schemas: Some(Default::default()),
+        steps: Goal::ALL
+            .into_iter()
+            .filter(|goal| goal.must_be_announced())
+            .map(|goal| goal.as_str().to_owned())
+            .collect(),
+        ..Default::default()
+    };
+    let (agent, _) = FakeAgent::dial_as(join_agent(&fleet.world, "vn-2").await, facts).await.unwrap();
+    wait_for(&fleet.world, |state| state.groups.values().all(|group| group.members[0].facts.postgres_up))
+        .await;
+    agent
+}
+
 fn needs_approval(action: &str) -> String {
     forbid_on_prod(action).replace(';', " unless { context.approved };")
 }
@@ -82,6 +105,7 @@ async fn an_approval_covers_one_execution_of_one_request() {
 async fn one_approval_covers_both_builds_of_one_template() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Admin, "bob").await;
+    let _agent = join_fetching_agent(&fleet).await;
     let rule = r#"forbid (principal, action == Action::"rollout.build_template", resource) unless { context.approved };"#;
     fleet.apply("two", rule).await;
     let build = async |version: &str| {
@@ -221,20 +245,7 @@ async fn a_push_needs_one_approval_which_also_covers_only_its_own_trial() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let cam = fleet.person(v1::Role::Operator, "cam").await;
-    // A trial needs an agent that can fetch pushed files.
-    let endpoint = v1::Endpoint { network: "default".into(), host: "127.0.0.1".into(), port: 54322 };
-    let facts = v1::MemberFacts {
-        endpoints: vec![endpoint],
-        postgres_version: "16.4".into(),
-        postgres_up: true,
-        system_identifier: "8".into(),
-        config: Some(Default::default()),
-        schemas: Some(Default::default()),
-        ..Default::default()
-    };
-    let _agent = FakeAgent::dial_as(join_agent(&fleet.world, "vn-2").await, facts).await.unwrap();
-    wait_for(&fleet.world, |state| state.groups.values().all(|group| group.members[0].facts.postgres_up))
-        .await;
+    let _agent = join_fetching_agent(&fleet).await;
     let upload = async |text: &str| {
         let request = super::destroy::upload(&bob, &[text]).await?;
         Ok::<_, Status>(v1::PushSchemaRequest { channel: "shop".into(), ..request })

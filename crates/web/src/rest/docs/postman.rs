@@ -187,9 +187,15 @@ fn life_item(step: &Step, next: Option<&Step>) -> Option<Json> {
     script.push("});".to_owned());
     let path = route.path.replace('{', "{{").replace('}', "}}");
     let query = step.query.map(|(key, value)| json!({"key": key, "value": value}));
+    let mut request = request(route, &path, query.into_iter().collect(), step.body.clone(), step.key);
+    // The deletion also drops the database that the restore has replaced.
+    if step.rpc == Rpc::TenantDeleteTenant {
+        let accept = json!({"key": crate::rest::review::ACCEPT, "value": "backup_loss"});
+        request["header"].as_array_mut()?.push(accept);
+    }
     Some(json!({
         "name": step.name,
-        "request": request(route, &path, query.into_iter().collect(), step.body.clone(), step.key),
+        "request": request,
         "event": [{"listen": "test", "script": {"type": "text/javascript", "exec": script}}],
     }))
 }

@@ -120,9 +120,19 @@ async fn apply_versions(
     }
     let mut runner = runner(context, session, channel, files.clone()).await?;
     begin(&mut runner, &ledger, channel).await?;
+    // In a trial, `earlier` has the number of versions that were pushed before. A first push has no such entry.
+    let kept = channel.earlier.keys().next().map(|kept| *kept as usize).filter(|_| review.is_some());
     for (done, file) in (1..).zip(&pending) {
         runner.defers_flush = done < pending.len();
-        file.apply(&mut runner).await?;
+        let index = channel.versions.iter().position(|version| std::ptr::eq(version, file.migration));
+        match index.filter(|index| kept.is_some_and(|kept| *index >= kept)) {
+            Some(index) => {
+                let so_far: Vec<&Migration> =
+                    channel.bootstrap.iter().chain(&channel.versions[..=index]).collect();
+                Review::apply_new_version(&mut runner, file, &so_far).await?;
+            }
+            None => file.apply(&mut runner).await?,
+        }
         context.progress.keep_alive();
     }
     let is_newest = target == channel.versions.len();

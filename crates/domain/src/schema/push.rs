@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::earlier_versions::EarlierFiles;
 use super::settings::Settings;
 use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::group::external::features;
 use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
@@ -124,11 +125,15 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
 /// scratch database.
 pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
     let mut after = state.clone();
-    push(&mut after, at, "", order)?;
+    let (_, pushed) = push(&mut after, at, "", order)?;
+    // This entry tells the agent which versions the push adds. Its files never run, because the scratch tenant gets
+    // the newest version.
+    let kept = EarlierFiles { version: pushed.kept, repeatables: Vec::new(), seeds: Vec::new() };
+    let extends = state.cluster.version >= RELEASE_0_5 && pushed.kept > 0 && pushed.added > 0;
     let copy = Channel {
         current: None,
         new_tenant_limit: None,
-        earlier_files: Vec::new(),
+        earlier_files: if extends { vec![kept] } else { Vec::new() },
         ..versions::pushed(&after, &order.channel)?.clone()
     };
     state.schemas.insert(name.clone(), Arc::new(copy));

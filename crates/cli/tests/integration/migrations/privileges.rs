@@ -116,6 +116,17 @@ async fn a_push_stops_at_what_default_grants_would_open(fleet: &Fleet) -> Result
     let seen = "SELECT concat((SELECT count(*) FROM above), (SELECT count(*) FROM kept), callable(), \
         has_function_privilege('seen()', 'EXECUTE'))";
     ensure!(app.as_application("views", seen).await? == "011f");
+
+    // A tenant can stay between two new versions, but not within the history of a first push.
+    let files = [
+        ("1_a.sql", "CREATE TABLE n (id int); CREATE VIEW v AS TABLE n;"),
+        ("2_b.sql", "ALTER TABLE n ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON n USING (false);"),
+        ("3_c.sql", "ALTER VIEW v SET (security_invoker = true);"),
+    ];
+    let between = Channel::unpushed(fleet, "between").await?;
+    between.push(&files[..1])?;
+    between.push_with(&files[1..], "", 8, &["through public.v. In 2_b.sql"])?;
+    Channel::unpushed(fleet, "history").await?.push_with(&files, "", 0, &[])?;
     Ok(())
 }
 

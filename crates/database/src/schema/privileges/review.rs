@@ -14,6 +14,8 @@ use sqlx::{PgConnection, Row};
 use super::{OWN_PATH, execute_each, run, unusable};
 use crate::error::Error;
 use crate::identifiers::{literal, tenants_own};
+use crate::schema::pending::Pending;
+use crate::schema::runner::Runner;
 use crate::server::adopted::with_this_tenant;
 
 const VIEWS: &str = include_str!("review_views.sql");
@@ -50,6 +52,29 @@ impl Review {
         Ok(Some(review))
     }
 
+    /// Applies a version that a push adds, and fails if that opens a view. A tenant can stay at any such version, so a
+    /// later one cannot make up for it. `files` are the files up to and including this version.
+    pub async fn apply_new_version(
+        runner: &mut Runner<'_>,
+        version: &Pending<'_>,
+        files: &[&Migration],
+    ) -> Result<(), Error> {
+        super::grant(runner.session, &runner.setup).await?;
+        let before = pairs(runner.session, VIEWS).await?;
+        version.apply(runner).await?;
+        super::grant(runner.session, &runner.setup).await?;
+        let mut views = pairs(runner.session, VIEWS).await?;
+        let grants = grants_to_application(files);
+        views.retain(|view| {
+            !before.contains(view) && !grants.iter().any(|grant| grant.contains(&words(&view.1)))
+        });
+        if views.is_empty() {
+            return Ok(());
+        }
+        let place = format!("In {} or before it", version.migration.file.path);
+        Err(unusable(open_views(&views, &place)))
+    }
+
     /// Call it after [`super::grant`]. `files` is `None` if a migration tool has run instead of files.
     pub async fn finish(
         self,
@@ -76,13 +101,7 @@ impl Review {
 
         let mut problems = Vec::new();
         if !views.is_empty() {
-            problems.push(format!(
-                "automatic grants would let the application bypass row-level security through {}. In a migration, \
-                 apply the policies with ALTER VIEW ... SET (security_invoker = true), which a materialized view \
-                 cannot do; or show all rows with GRANT SELECT ON ... TO PUBLIC; or grant or revoke the view for the \
-                 application's role",
-                some_names(views.iter().map(|view| &view.0))
-            ));
+            problems.push(open_views(&views, "In a migration"));
         }
         if !routines.is_empty() {
             problems.push(format!(
@@ -113,6 +132,16 @@ impl Review {
             "{OWN_PATH}; ALTER DEFAULT PRIVILEGES {verb} EXECUTE ON FUNCTIONS {direction} PUBLIC; {each}"
         ))
     }
+}
+
+/// Describes views that bypass row security. `place` says where to correct them.
+fn open_views(views: &[(String, String)], place: &str) -> String {
+    format!(
+        "automatic grants would let the application bypass row-level security through {}. {place}, apply the \
+         policies with ALTER VIEW ... SET (security_invoker = true), which a materialized view cannot do; or show \
+         all rows with GRANT SELECT ON ... TO PUBLIC; or grant or revoke the view for the application's role",
+        some_names(views.iter().map(|view| &view.0))
+    )
 }
 
 /// Runs a query for two columns of text.

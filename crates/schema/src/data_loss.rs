@@ -1,7 +1,7 @@
 //! Finds the statements of a script that drop tables, columns or rows. Access policies use the result.
 
-use crate::Script;
 use crate::lexer::{Class, Lexer, Token};
+use crate::{Migration, Removal, Script};
 
 /// How many levels of nested string literals are searched for SQL. For example, an `EXECUTE` inside a `DO` has two
 /// levels.
@@ -15,6 +15,18 @@ const CONTAINERS: [&str; 9] =
 const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
 /// The placeholder for a part of a statement that is computed at run time. SQL's `format` uses the same character.
 const COMPUTED: &str = "%";
+
+impl Migration {
+    /// The line and the kind of the first statement whose check for values is skipped, because the call or a comment
+    /// in the file accepts data loss. Without an acceptance, such a statement stops before it loses a value.
+    pub fn accepted_loss(&self, call_accepts: bool) -> Option<(u32, &'static str)> {
+        let file_accepts = Removal::is_accepted_in(&self.file.bytes);
+        let found = self.up.statements.iter().find(|one| {
+            (call_accepts && !one.removes.is_empty()) || (file_accepts && !Removal::of(&one.sql).is_empty())
+        });
+        found.map(|one| (one.line, "accepted loss of values"))
+    }
+}
 
 impl Script {
     /// The line and the kind of the first statement that can drop data.
@@ -127,6 +139,23 @@ fn in_statement(words: &[Token<'_>]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use crate::{File, Kind, Layout, Migration};
+
+    #[test]
+    fn a_type_change_counts_only_if_its_loss_is_accepted() {
+        let change = "ALTER TABLE t ALTER COLUMN \"d\" SET DATA TYPE TIME";
+        let commented = format!("-- reeve:accept-data-loss\n{change}");
+        for (sql, call_accepts, counts) in [
+            (change, false, false),
+            (change, true, true),
+            (commented.as_str(), false, true),
+            ("UPDATE t SET a = NULL", true, true),
+            ("ALTER TABLE t ADD b int", true, false),
+        ] {
+            let file = File { path: "1_a.sql".into(), bytes: sql.into() };
+            let parsed = Migration::parse(Layout::Numbered, Kind::Version, "1_a".into(), file, None).unwrap();
+            assert_eq!(parsed.accepted_loss(call_accepts).is_some(), counts, "{sql}");
+        }
+    }
 
     #[test]
     fn only_statements_that_drop_data_are_found() {

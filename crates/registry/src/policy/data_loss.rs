@@ -38,14 +38,15 @@ pub(super) fn fingerprint(channel: &Channel) -> Hash {
     digest::of(&(&channel.layout, channel.options(), &channel.versions, &channel.repeatables))
 }
 
-/// The losses in the files that migrate a tenant forward to `target`.
-pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
+/// The losses in the files that migrate a tenant forward to `target`. If the call `accepts` data loss, they include
+/// the statements that would otherwise stop before they lose a value, such as a change of a column's type.
+pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32, accepts: bool) -> Losses {
     let Some(channel) = state.schemas.get(&tenant.schema.channel) else {
         return Losses::new();
     };
     let lacking =
         (tenant.schema.applied + 1..=target).filter(|version| !versions::has(state, tenant, *version));
-    of_channel(state, channel, lacking, versions::lacks_repeatables(state, tenant))
+    of_channel(state, channel, lacking, versions::lacks_repeatables(state, tenant), accepts)
 }
 
 /// The losses in the files that a rollout runs to migrate its tenants forward. Repeatable files are included as long
@@ -57,7 +58,13 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     let from = rollout.members.values().map(|member| member.from).fold(rollout.from, u32::min);
     let mut tenants = rollout.members.keys().filter_map(|id| state.tenants.get(id));
     let repeats = rollout.is_open() && tenants.any(|tenant| versions::lacks_repeatables(state, tenant));
-    of_channel(state, channel, from + 1..=rollout.to, repeats)
+    of_channel(state, channel, from + 1..=rollout.to, repeats, has_accepted(state, rollout))
+}
+
+/// Whether a rollout may drop values in at least one tenant.
+fn has_accepted(state: &State, rollout: &Rollout) -> bool {
+    let mut tenants = state.tenants.values();
+    tenants.any(|tenant| tenant.schema.channel == rollout.channel && rollout.accepts_data_loss(tenant))
 }
 
 /// The losses in the files that a schema push changes. A file is included only if a rollout or migration in progress
@@ -67,7 +74,10 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
     });
-    let targets = on_channel.filter_map(Migrate::of).map(|migrate| migrate.target);
+    let running: Vec<&Migrate> = on_channel.filter_map(Migrate::of).collect();
+    let accepts = running.iter().any(|migrate| migrate.accept_data_loss)
+        || rollout::open(state, &push.channel).is_some_and(|open| has_accepted(state, open));
+    let targets = running.iter().map(|migrate| migrate.target);
     let target = targets.chain(rollout::open(state, &push.channel).map(|open| open.to)).max();
     let Some((channel, target)) = state.schemas.get(&push.channel).zip(target) else {
         return Losses::new();
@@ -84,6 +94,7 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
         (&push.layout, push.settings.options.as_deref().or(channel.options())),
         versions,
         repeatables,
+        accepts,
     )
 }
 
@@ -94,11 +105,12 @@ pub(super) fn of_channel(
     channel: &Channel,
     numbers: impl IntoIterator<Item = u32>,
     repeats: bool,
+    accepts: bool,
 ) -> Losses {
     let versions = numbers.into_iter().filter_map(|number| channel.versions.get(number as usize - 1));
     let repeatables =
         channel.repeatables.iter().filter(|file| repeats || callbacks::phase(&file.name).is_some());
-    of_files(state, (&channel.layout, channel.options()), versions, repeatables)
+    of_files(state, (&channel.layout, channel.options()), versions, repeatables, accepts)
 }
 
 fn of_files<'a>(
@@ -106,14 +118,21 @@ fn of_files<'a>(
     rules: Rules<'_>,
     versions: impl Iterator<Item = &'a Migration>,
     repeatables: impl Iterator<Item = &'a Migration>,
+    accepts: bool,
 ) -> Losses {
     let all =
         versions.map(|file| (Kind::Version, file)).chain(repeatables.map(|file| (Kind::Repeatable, file)));
-    all.filter_map(|(kind, file)| of_file(state, rules, kind, file)).collect()
+    all.filter_map(|(kind, file)| of_file(state, rules, kind, file, accepts)).collect()
 }
 
-fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -> Option<String> {
-    let key = digest::of(&(rules, kind == Kind::Version, migration));
+fn of_file(
+    state: &State,
+    rules: Rules<'_>,
+    kind: Kind,
+    migration: &Migration,
+    accepts: bool,
+) -> Option<String> {
+    let key = digest::of(&(rules, kind == Kind::Version, migration, accepts));
     if let Some(known) = FOUND.lock().get(&key) {
         return known.clone();
     }
@@ -124,6 +143,7 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         Some(parsed) => parsed
             .up
             .data_loss()
+            .or_else(|| parsed.accepted_loss(accepts))
             .map(|(line, what)| format!("{path}:{line}: {what}{}", objects(&parsed.up.drops()))),
         None => Some(format!("{path}: too large or malformed to be checked")),
     };

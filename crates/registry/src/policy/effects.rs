@@ -154,7 +154,7 @@ impl Effects {
             Effect::JoinsChannel(name) => {
                 self.channel = Some(name.clone());
                 if let Some(channel) = state.schemas.get(name) {
-                    self.drop_data(data_loss::of_channel(state, channel, [], true));
+                    self.drop_data(data_loss::of_channel(state, channel, [], true, false));
                 }
             }
             Effect::StartsRollout(order) => {
@@ -165,7 +165,8 @@ impl Effects {
                     state.schemas.get(name).filter(|_| !order.version.is_empty()).and_then(|channel| {
                         version_names::resolve(state, name, channel, &order.version).ok()
                     });
-                self.migrate_forward(state, named.unwrap_or_else(|| versions::newest(state, name)));
+                let target = named.unwrap_or_else(|| versions::newest(state, name));
+                self.migrate_forward(state, target, order.accept_data_loss);
             }
             Effect::ManagesRollout(order) => self.manage_rollout(state, order),
             Effect::ExecsRollout(order) => self.start_rollout(state, order),
@@ -312,7 +313,7 @@ impl Effects {
             && let Ok(target) = order.target(state, tenant)
         {
             self.implied.extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
-            self.drop_data(data_loss::of_tenant(state, tenant, target));
+            self.drop_data(data_loss::of_tenant(state, tenant, target, order.accept_data_loss));
             self.channel = Some(tenant.schema.channel.clone());
         }
     }
@@ -327,7 +328,7 @@ impl Effects {
             self.channel = Some(found.channel.clone());
             match order.action == rollout::Action::Rollback || found.is_rolling_back {
                 true => self.implied.push(MIGRATE_BACK),
-                false => self.migrate_forward(state, found.to),
+                false => self.migrate_forward(state, found.to, order.accept_data_loss),
             }
         }
     }
@@ -339,14 +340,14 @@ impl Effects {
 
     /// Adds the action `DROP_DATA` for each tenant that would lose data if it were migrated to version `target`.
     /// Tenants that are pinned to a version are included, because the pin can be removed.
-    fn migrate_forward(&mut self, state: &State, target: u32) {
+    fn migrate_forward(&mut self, state: &State, target: u32, accepts: bool) {
         let mut known = BTreeMap::new();
         for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {
             let later = state.migrations.tenants.get(&tenant.id).map(|schema| &schema.later);
             let position = (tenant.schema.applied, later, versions::lacks_repeatables(state, tenant));
             if !known
                 .entry(position)
-                .or_insert_with(|| data_loss::of_tenant(state, tenant, target))
+                .or_insert_with(|| data_loss::of_tenant(state, tenant, target, accepts))
                 .is_empty()
             {
                 self.others.push((DROP_DATA, Resource::of(state, tenant)));

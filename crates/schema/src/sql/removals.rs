@@ -46,6 +46,11 @@ pub enum Container {
 }
 
 impl Removal {
+    /// Whether a file has the comment that accepts the loss of the values that it removes.
+    pub fn is_accepted_in(file: &[u8]) -> bool {
+        String::from_utf8_lossy(file).contains(ACCEPT_COMMENT)
+    }
+
     /// What one statement removes. A `DO` block counts as running all of its statements.
     pub fn of(sql: &str) -> Vec<Removal> {
         let verb = Lexer::new(sql).find(|token| token.class != Class::Comment);

@@ -18,6 +18,9 @@ use crate::connect::login::Login;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum total size of one tenant's rows.
 const BYTES_MAX: usize = 64 << 20;
+/// Selects a row if row-level security applies to the login on some table.
+const ROW_SECURITY: &str =
+    "SELECT 1 FROM pg_catalog.pg_class WHERE relrowsecurity AND pg_catalog.row_security_active(oid) LIMIT 1";
 
 /// One tenant's result.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Rows {
     pub columns: Vec<Column>,
     pub rows: Vec<Vec<Option<String>>>,
     pub bytes: usize,
+    /// Whether policies may have hidden rows from the statement.
+    pub has_row_security: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +117,8 @@ async fn fetch(
     for setting in settings {
         sqlx::raw_sql(AssertSqlSafe(setting)).execute(&mut *connection).await.map_err(describe)?;
     }
+    let secured = sqlx::raw_sql(ROW_SECURITY).fetch_all(&mut *connection).await.map_err(describe)?;
+    let has_row_security = !secured.is_empty();
     // Prepare first. That rejects multiple statements, and gives the column names even if there are no rows.
     let prepared = (&mut *connection).prepare(AssertSqlSafe(statement.to_owned()).into_sql_str()).await;
     let prepared = prepared.map_err(describe)?;
@@ -119,7 +126,7 @@ async fn fetch(
         .columns()
         .iter()
         .map(|column| Column { name: column.name().to_owned(), kind: Kind::of(column.type_info()) });
-    let mut result = Rows { columns: columns.collect(), rows: Vec::new(), bytes: 0 };
+    let mut result = Rows { columns: columns.collect(), rows: Vec::new(), bytes: 0, has_row_security };
     if result.columns.is_empty() {
         return Err("the statement returns no columns; only queries are run".to_owned());
     }

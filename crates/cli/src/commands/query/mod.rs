@@ -108,12 +108,22 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     let declared = declared::text(&args.statement, &known);
     let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant, &declared));
     let mut outcomes = outcomes.buffered(args.jobs.into()).zip(stream::iter(&tenants));
+    let mut secured: Vec<String> = Vec::new();
     while let Some((outcome, tenant)) = outcomes.next().await {
+        if outcome.as_ref().is_ok_and(|rows| rows.has_row_security) {
+            secured.push(tenant.slug.clone());
+        }
         results.add(&tenant.slug, outcome);
     }
     match args.csv {
         true => session.put_document(results.csv())?,
         false => session.print(&results)?,
+    }
+    if !secured.is_empty() {
+        session.say(&format!(
+            "some tables have row-level security in {}; the rows that it hides are left out",
+            some_names(&secured)
+        ));
     }
     for failed in &results.failed {
         session.complain(&format!("{}: {}", failed.tenant, crate::output::printable(&failed.error)));

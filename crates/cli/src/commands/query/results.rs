@@ -157,6 +157,7 @@ mod tests {
             columns: columns.iter().map(column).collect(),
             rows: vec![cells.iter().map(|cell| cell.map(str::to_owned)).collect()],
             bytes,
+            has_row_security: false,
         })
     }
 

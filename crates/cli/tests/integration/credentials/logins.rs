@@ -313,6 +313,11 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     ensure!(out == "tenant,a,b\nvinh,2027-01-09,2020-02-01\n", "{out}{err}");
     app.expect(&format!("group config set {GROUP} timezone=UTC datestyle=ISO,MDY"), 0, &[])?;
 
+    for (flags, says) in [("--tenant hue", true), ("--tenant hue --quiet", false)] {
+        let (code, _, err) = reeve(app, &format!("query {flags}"), &["SELECT 1"])?;
+        ensure!(code == Some(0) && err.contains("row-level security") == says, "{flags}: {err}");
+    }
+
     // Only hue has this table.
     let (code, out, err) = reeve(app, "query --all", &["SELECT note FROM lab.result"])?;
     ensure!(code == Some(1) && out.contains("hue") && err.contains("vinh: ") && err.contains("1 of 2"));

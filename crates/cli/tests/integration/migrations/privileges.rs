@@ -272,5 +272,7 @@ async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
     ] {
         ensure!(output.contains(text), "{output}");
     }
+    let ran = app.admin.command("query --tenant read").arg("SELECT 1").output()?;
+    ensure!(ran.status.success() && !String::from_utf8_lossy(&ran.stderr).contains("row-level"), "{ran:?}");
     app.expect_sql("read", "SELECT count(*) FROM t", "0").await
 }

@@ -50,7 +50,8 @@ const LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Env];
 const NAMED_LIST: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name];
 const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name, Env];
 
-const MOVING: &[Kind] = &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings];
+const MOVING: &[Kind] =
+    &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss];
 
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
@@ -194,6 +195,7 @@ pub const VERBS: &[Verb] = &[
         Kind::Offline,
         Kind::NoPitr,
         Kind::OtherSettings,
+        Kind::BackupLoss,
     ]),
     verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
     verb("group recover", Destroys, LIST).reason().accepts(&[Kind::OtherSettings]),

@@ -60,7 +60,14 @@ async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
     app.expect("isolation scan copy", 0, &[])?;
     app.done(app.start_restore("hue", "latest").await?).await?;
     works_on(GROUP).await.context("after a restore")?;
-    app.expect("tenant move hue --to eu", 0, &[])?;
+    let loss =
+        ["hue: the last restore could no longer be undone", "reeve restore discard", "--accept-backup-loss"];
+    app.expect("tenant move hue --to eu --dry-run", 0, &loss)?;
+    app.expect("tenant move hue --to eu", 4, &loss)?;
+    app.expect("group drain vn-1 --to eu", 4, &loss)?;
+    app.expect("tenant move hue --to eu --accept-backup-loss", 0, &[])?;
+    let back = app.expect("tenant move hue --to vn --dry-run", 0, &[])?;
+    ensure!(!back.contains("--accept-backup-loss"), "{back}");
     works_on(TARGET).await.context("after a move")
 }
 

@@ -164,7 +164,7 @@ async fn every_kind_of_event_arrives_despite_failing_endpoints() -> Result<()> {
     app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
     app.expect("tenant delete vinh --confirm vinh --no-backup", 0, &[])?;
     fleet.wait_replicated("eu-1").await?;
-    app.expect("tenant move hue --to eu", 0, &[])?;
+    app.expect("tenant move hue --to eu --accept-backup-loss", 0, &[])?;
     app.expect("group failover eu-1", 0, &[])?;
     break_store(&fleet)?;
     app.expect("backup create hue", 8, &[])?;

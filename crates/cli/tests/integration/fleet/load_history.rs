@@ -102,7 +102,7 @@ async fn a_peak_survives_a_restart_a_switchover_and_a_move_and_is_deleted_with_i
     app.expect("backup create busy", 0, &[])?;
     app.expect("restore busy --backup latest --confirm busy", 0, &[])?;
     app.expect("tenant set busy --allow-region eu", 0, &[])?;
-    app.expect("tenant move busy --to eu-1", 0, &[])?;
+    app.expect("tenant move busy --to eu-1 --accept-backup-loss", 0, &[])?;
     let moved = app.admin.json(BUSY, 0)?;
     let expected = [
         "group vn-1 switched over from vn-1 to vn-2",

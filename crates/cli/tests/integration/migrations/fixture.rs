@@ -99,7 +99,7 @@ impl<'a> Channel<'a> {
         self.expect(&format!("backup create {slug}"), 0, &[])?;
         for command in [
             format!("restore {slug} --backup latest --confirm {slug}"),
-            format!("tenant move {slug} --to eu-1"),
+            format!("tenant move {slug} --to eu-1 --accept-backup-loss"),
         ] {
             self.expect(&command, 0, &[])?;
             check(slug).await.context(command)?;

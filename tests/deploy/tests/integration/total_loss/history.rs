@@ -206,8 +206,8 @@ impl<'a> History<'a> {
                 format!("restore {slug} --backup {backup} --confirm {slug}")
             }
             Backup | Archive => format!("backup create {slug}"),
-            Move => format!("tenant move {slug} --to {other}"),
-            MoveOffline => format!("tenant move {slug} --to {other} --offline"),
+            Move => format!("tenant move {slug} --to {other} --accept-backup-loss"),
+            MoveOffline => format!("tenant move {slug} --to {other} --offline --accept-backup-loss"),
             Create => format!("tenant create {slug} --region local --channel app --domain {slug}.example"),
             Delete => {
                 tenant.fate = Fate::BeingDeleted;

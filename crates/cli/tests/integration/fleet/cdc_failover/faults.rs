@@ -155,7 +155,8 @@ async fn a_lost_slot_and_a_restore_cause_a_gap_but_a_move_does_not() -> Result<(
     expect_gap(&it, "restore hue --backup latest --confirm hue", "restore").await?;
     app.expect("isolation scan hue", 0, &[])?;
     let before = it.gaps().len();
-    it.under_load(async { app.expect("tenant move hue --to eu", 0, &[]).map(drop) }).await?;
+    it.under_load(async { app.expect("tenant move hue --to eu --accept-backup-loss", 0, &[]).map(drop) })
+        .await?;
     ensure!(it.gaps().len() == before, "the move caused a gap: {:?}", it.gaps());
     ensure!(postgres.ask("postgres", SLOTS).await? == "0");
     drop(it);

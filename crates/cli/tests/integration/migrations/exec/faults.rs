@@ -37,7 +37,7 @@ async fn a_killed_runner_pauses_the_rollout_and_restored_tenants_catch_up() -> R
     let restore = format!("restore b-vn --backup {backup} --confirm b-vn");
     app.expect(&restore, 4, &["--keep-version", "reeve rollout exec code --name 1.1"])?;
     app.expect(&format!("{restore} --keep-version"), 0, &[])?;
-    app.expect("tenant move b-vn --to eu-1", 0, &[])?;
+    app.expect("tenant move b-vn --to eu-1 --accept-backup-loss", 0, &[])?;
     app.expect_versions("a-vn=2 b-vn=1")?;
     app.expect("schema drift code", 0, &[])?;
     app.exec_script("1.1", &script, 0, &["1 of 1 done"])?;

@@ -16,7 +16,7 @@ use reeve_domain::{State, TenantId};
 use reeve_proto::v1;
 use tonic::Status;
 
-use super::{accepted, intent, moves};
+use super::{accepted, intent, moves, undoable};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -120,7 +120,13 @@ pub(super) async fn upgrade(
 /// The intent of a drain or an upgrade, with the consequences of its moves.
 fn moving(state: &State, call: &AdmittedCall, key: Key, mut order: Start, validate_only: bool) -> Intent {
     order.options = moves::accepted(state, call, order.options);
-    let found = consequences::of_evacuation(state, &order);
+    let mut found = consequences::of_evacuation(state, &order);
+    if !matches!(&order.plan, Plan::Upgrade(upgrade) if upgrade.trial_only) {
+        let mut moved: Vec<TenantId> =
+            state.placed.get(&order.group).into_iter().flatten().cloned().collect();
+        moved.retain(|id| order.tenants.is_empty() || order.tenants.contains(id));
+        found.extend(undoable::lost_by_moving(state, &moved));
+    }
     if validate_only {
         order.options = moves::for_dry_run(state, &found, order.options);
     }

@@ -10,6 +10,7 @@ mod new_store;
 mod overdue;
 mod reclaim;
 pub(super) mod stores;
+pub(super) mod undoable;
 pub(super) mod wal_archive;
 
 use std::collections::BTreeSet;

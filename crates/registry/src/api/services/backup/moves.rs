@@ -18,7 +18,7 @@ use reeve_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{intent, new_operation};
+use super::{intent, new_operation, undoable};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
@@ -55,7 +55,8 @@ pub(super) async fn start(
         options: accepted(&state, call, options),
         measured_bytes: options.and(measured_bytes),
     };
-    let found = consequences::of_move(&state, &order);
+    let mut found = consequences::of_move(&state, &order);
+    found.extend(undoable::lost_by_moving(&state, std::slice::from_ref(&tenant)));
     if wire.validate_only {
         order.options = for_dry_run(&state, &found, order.options);
     }

@@ -17,6 +17,7 @@ use tonic::Status;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::{lookup, parse};
+use crate::api::services::backup::undoable;
 use crate::api::services::tenant_overview::Overviews;
 use crate::api::status;
 use crate::{controllers, policy};
@@ -62,10 +63,27 @@ pub(super) async fn plan(
     let (usage, overviews) = (ctx.node.usage.clone(), Overviews::read(ctx).await);
     let search = tokio::task::spawn_blocking(move || {
         request.unhealthy = unhealthy(&state, &request, &overviews);
+        let restored = exclude_restored(&state, &mut request);
         let survey = usage.with_measurements(|measured| Survey::take(&state, &request, measured));
-        response(survey.plan(), request.limits)
+        let mut planned = response(survey.plan(), request.limits);
+        planned.staying.extend(restored);
+        planned
     });
     search.await.map_err(|error| status::internal("planning a rebalance", &error))
+}
+
+/// Excludes the tenants whose last restore can still be undone, and returns them with that reason.
+fn exclude_restored(state: &State, request: &mut Request) -> Vec<v1::RebalanceStayingTenant> {
+    let placed = request.groups(state).filter_map(|group| state.placed.get(&group.name));
+    let ids: Vec<TenantId> = placed.flatten().cloned().collect();
+    let mut staying = Vec::new();
+    for tenant in undoable::tenants(state, &ids) {
+        if request.excluded.insert(tenant.id.clone()) {
+            let why = "its last restore can still be undone; `reeve restore discard` ends that".to_owned();
+            staying.push(v1::RebalanceStayingTenant { slug: tenant.slug.to_string(), why });
+        }
+    }
+    staying
 }
 
 /// The tenants for which this caller has an open `tenant.move` approval. Other callers' approvals do not count,

@@ -1,0 +1,28 @@
+//! Finds the restores that can still be undone. A move ends that, because the replaced database stays on the source.
+
+use reeve_domain::consequence::{Consequence, Kind, some_names};
+use reeve_domain::{State, Tenant, TenantId};
+
+/// The tenants among these for which `reeve restore undo` has a database to bring back. A database that a move left
+/// behind does not count: it is on another group, or was replaced no later than the tenant's arrival.
+pub(crate) fn tenants<'a>(state: &'a State, ids: &[TenantId]) -> Vec<&'a Tenant> {
+    let find = |id: &TenantId| {
+        let (tenant, catalog) = (state.tenant(id).ok()?, state.backups.get(id)?);
+        let (kept, arrival) = (catalog.kept.last()?, catalog.departures.last().map(|left| left.at));
+        let is_here = kept.group == tenant.placement.group && Some(kept.replaced) > arrival;
+        (is_here && !kept.dropping).then_some(tenant)
+    };
+    ids.iter().filter_map(find).collect()
+}
+
+/// The consequence of moving these tenants, if any of them has a restore that can still be undone.
+pub(super) fn lost_by_moving(state: &State, ids: &[TenantId]) -> Option<Consequence> {
+    let restored = tenants(state, ids);
+    (!restored.is_empty()).then(|| {
+        Kind::BackupLoss.because(format!(
+            "{}: the last restore could no longer be undone, and the database that it replaced may hold rows that no \
+             backup has; if you do not need that database, run `reeve restore discard` first",
+            some_names(restored.iter().map(|tenant| tenant.slug.as_str()))
+        ))
+    })
+}

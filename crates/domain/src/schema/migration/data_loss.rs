@@ -41,7 +41,7 @@ pub struct Pending {
     pub versions: Vec<u32>,
 }
 
-/// Whether commands can record an acceptance, and agents are told to stop a migration that has none.
+/// Whether commands can record an acceptance, and agents stop a migration that has none.
 pub fn is_enforced(state: &State) -> bool {
     state.cluster.version >= RELEASE_0_5
 }

@@ -22,6 +22,7 @@ pub mod logins;
 pub mod maintenance;
 pub mod marks;
 pub mod mask;
+pub mod mutant;
 pub mod online;
 pub mod progress;
 pub mod provision;

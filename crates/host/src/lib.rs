@@ -24,7 +24,6 @@ pub mod lock_watchdog;
 pub mod logged_errors;
 pub mod members;
 pub mod mode;
-pub mod mutant;
 pub mod outcome;
 pub mod pitr;
 pub mod postmaster;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
-use reeve_host::mutant::{self, PANIC_IN_RENEWAL, RETURN_IN_RENEWAL};
+use reeve_database::mutant::{self, PANIC_IN_RENEWAL, RETURN_IN_RENEWAL};
 use reeve_host::{TlsFiles, disk};
 use reeve_pki::bundle;
 use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_database::Error;
+use reeve_database::mutant;
 use reeve_domain::group::replication::LEASE_MS;
 use reeve_domain::group::replication::lease::CHOICES_MS;
 use tokio::sync::{OnceCell, watch};
@@ -12,7 +13,6 @@ use tracing::warn;
 
 use super::Status;
 use crate::guard::{self, Guard};
-use crate::mutant;
 
 const DEFAULT: Duration = Duration::from_millis(LEASE_MS);
 /// How many renewal attempts fit into one lease. If they all fail, the guard stops PostgreSQL.

@@ -1,11 +1,11 @@
 //! Parses the topology that the registry assigns to this agent's group.
 
+use reeve_database::mutant;
 use reeve_domain::values::Name;
 use reeve_proto::v1::{self, ReplicationPhase};
 use serde::{Deserialize, Serialize};
 
 use crate::members::SLOT_PREFIX;
-use crate::mutant;
 
 /// The networks over which members reach each other, in order of preference. If a member has no endpoint in either
 /// network, its first endpoint is used.

@@ -255,6 +255,13 @@ impl Replicator {
         let member = &self.member;
         let hands_over = member.host.members().has_standbys() && member.may_be_primary();
         if hands_over && member.host.postmaster().is_ready() {
+            let tenants = member.memory.lock().unlogged.as_ref().map_or(0, |(_, scan)| scan.tenant_count);
+            if tenants > 0 {
+                tracing::warn!(
+                    tenants,
+                    "the next primary starts with empty unlogged tables; see `reeve group history`"
+                );
+            }
             let streams = member.catch_up_streams().await;
             member.prepare_shutdown("").await;
             member.drain_streams(streams).await;

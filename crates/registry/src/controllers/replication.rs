@@ -9,7 +9,7 @@ use reeve_domain::Command;
 use reeve_domain::group::external::handover;
 use reeve_domain::group::replication::suspect::Rebuilds;
 use reeve_domain::group::replication::{
-    Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan,
+    Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan, unlogged,
 };
 use reeve_domain::group::reverted;
 use reeve_domain::group::updates::{self, Step};
@@ -87,7 +87,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
             }
             return;
         }
-        let (action, detail) = order.transition.summary();
+        let (action, detail) = order.summary();
         let is_promotion = matches!(order.transition, Transition::Open { .. });
         let command = Command::AdvanceReplication(order);
         match policy::propose(&context, permit.clone(), command, COMMIT_TIMEOUT).await {
@@ -133,6 +133,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
             group: name.clone(),
             planned_at: group.modified,
             transition: handover::plan(state, group, &view.roles, controllers::now(state))?,
+            unlogged_loss: None,
         });
     }
     let replication = state.replication.get(name);
@@ -168,5 +169,6 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         }
         Decision::Wait(_) => return None,
     };
-    Some(Advance { group: name.clone(), planned_at: group.modified, transition })
+    let unlogged_loss = unlogged::lost_by_stop(state, group, &seen, &transition);
+    Some(Advance { group: name.clone(), planned_at: group.modified, transition, unlogged_loss })
 }

@@ -18,6 +18,7 @@ use crate::values::Name;
 /// The maximum length of a member's name. The member's replication slot is named with a prefix plus this name, and a
 /// slot name has at most 63 bytes.
 const MEMBER_NAME_BYTES_MAX: usize = 56;
+const SHUT_DOWN: &str = "the primary was shut down";
 
 /// Whether this agent may join an existing group as a standby.
 pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) -> Result<(), Refusal> {
@@ -39,7 +40,11 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
         return handover::advance(state, at, &name, to, *cause);
     }
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
-    let requester = restart_requester(state, &order);
+    let with_loss = order
+        .unlogged_loss
+        .as_ref()
+        .map(|loss| Requester { actor: AUTOMATIC.to_owned(), reason: format!("{SHUT_DOWN}; {loss}") });
+    let requester = with_loss.or_else(|| restart_requester(state, &order));
     let is_promotion = matches!(order.transition, Transition::Open { .. });
     let has_new_primary = is_promotion || matches!(order.transition, Transition::Adopt { .. });
     let is_planned = is_promotion && follows_clean_shutdown(state, &name);
@@ -77,10 +82,9 @@ fn record_as_switchover(state: &mut State, group: &Name) {
     let replication = state.replication.get_mut(group);
     if let Some(promotion) = replication.and_then(|replication| replication.history.last_mut()) {
         promotion.cause = Cause::Switchover;
-        promotion.requester.get_or_insert_with(|| Requester {
-            actor: AUTOMATIC.to_owned(),
-            reason: "the primary was shut down".to_owned(),
-        });
+        promotion
+            .requester
+            .get_or_insert_with(|| Requester { actor: AUTOMATIC.to_owned(), reason: SHUT_DOWN.to_owned() });
     }
 }
 

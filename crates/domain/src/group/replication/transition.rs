@@ -78,6 +78,9 @@ pub struct Advance {
     /// raises `modified`.
     pub planned_at: Revision,
     pub transition: Transition,
+    /// See [`lost_by_stop`](super::unlogged::lost_by_stop).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unlogged_loss: Option<String>,
 }
 
 impl Transition {
@@ -117,6 +120,15 @@ impl Transition {
 }
 
 impl Advance {
+    /// The command's action and detail for the audit log.
+    pub fn summary(&self) -> (&'static str, String) {
+        let (action, detail) = self.transition.summary();
+        match &self.unlogged_loss {
+            Some(loss) => (action, format!("{detail}; {loss}")),
+            None => (action, detail),
+        }
+    }
+
     pub(crate) fn check_unchanged(&self, state: &State) -> Result<(), Refusal> {
         match state.group(&self.group)?.modified == self.planned_at {
             true => Ok(()),

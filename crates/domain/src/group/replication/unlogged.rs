@@ -1,6 +1,6 @@
 //! Decides about unlogged tables, whose rows exist only on the primary and are lost when another member replaces it.
 
-use super::{Observation, Report, Role};
+use super::{Cause, Observation, Report, Role, Transition};
 use crate::cluster::version::RELEASE_0_5;
 use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
@@ -56,6 +56,33 @@ pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<C
              have rows"
         )));
     };
+    let tenants = tenants_of(state, scan)?;
+    Some(Kind::UnloggedRows.because(format!(
+        "the unlogged tables or sequences of {tenants} are in use on {primary}; on a new primary, the tables are \
+         empty and the sequences start over"
+    )))
+}
+
+/// Describes what is lost if `transition` replaces a primary whose agent or host was stopped. Nobody can be asked then,
+/// and waiting for the primary's return would be an outage of every tenant, of unknown length.
+pub fn lost_by_stop(
+    state: &State,
+    group: &Group,
+    seen: &Observation,
+    transition: &Transition,
+) -> Option<String> {
+    let is_stop = matches!(transition, Transition::Elect(election)
+        if election.cause == Cause::PrimaryStopped && election.shutdown_lsn.is_some());
+    if !is_stop || !state.is_steady(&group.name) || state.cluster.version < RELEASE_0_5 {
+        return None;
+    }
+    // The last scan is from before the shutdown, however long that took.
+    let tenants = tenants_of(state, seen.reports.get(&group.primary)?.unlogged.as_ref()?)?;
+    Some(format!("the unlogged tables and sequences of {tenants} were reset"))
+}
+
+/// Names the tenants that a scan has found. `None` if there are none.
+fn tenants_of(state: &State, scan: &Scan) -> Option<String> {
     // A deleted tenant may still have a database that a move left here.
     let existing = scan.tenants.iter().filter_map(|id| state.tenants.get(id));
     let slugs: Vec<&str> = existing.map(|tenant| tenant.slug.as_str()).collect();
@@ -67,9 +94,5 @@ pub fn consequence(state: &State, group: &Group, seen: &Observation) -> Option<C
         0 => named,
         more => format!("{named} and {more} more"),
     };
-    let why = format!(
-        "the unlogged tables or sequences of {tenants} are in use on {primary}; on a new primary, the tables are \
-         empty and the sequences start over"
-    );
-    (count > 0).then(|| Kind::UnloggedRows.because(why))
+    (count > 0).then_some(tenants)
 }

@@ -437,7 +437,7 @@ impl Command {
                 Description::new(RELEASE_0_2, "group.confirm_admission", Requirement::Pilot, Effect::Plain)
                     .detail(move || order.agent.to_string()),
             Command::AdvanceReplication(order) => {
-                let (name, detail) = order.transition.summary();
+                let (name, detail) = order.summary();
                 Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain)
                     .since_if(RELEASE_0_2, matches!(
                         order.transition,
@@ -448,6 +448,7 @@ impl Command {
                     ))
                     .since_if(RELEASE_0_3, matches!(order.transition, Transition::HandOver { .. }))
                     .since_if(RELEASE_0_5, matches!(order.transition, Transition::Rebuild(_) | Transition::Trust(_)))
+                    .since_if(RELEASE_0_5, order.unlogged_loss.is_some())
                     .detail(move || detail)
             }
 

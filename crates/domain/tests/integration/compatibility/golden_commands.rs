@@ -285,7 +285,12 @@ fn commands() -> Vec<Command> {
 }
 
 fn advance(transition: Transition) -> Command {
-    Command::AdvanceReplication(Advance { group: name("vn-1"), planned_at: Revision(7), transition })
+    Command::AdvanceReplication(Advance {
+        group: name("vn-1"),
+        planned_at: Revision(7),
+        transition,
+        unlogged_loss: None,
+    })
 }
 
 /// Samples of the replication transitions and actions that have fields.
@@ -294,6 +299,12 @@ fn replication() -> Vec<(&'static str, Command)> {
         Transition::Promote { candidate: name("vn-2"), position: Lsn(500), quorum: quorum(&["vn-3"]) };
     let adopt = Transition::Adopt { primary: name("vn-2"), epoch: Epoch(3) };
     let failover = Action::Failover { target: Some(name("vn-2")), accept_data_loss: true };
+    let with_loss = Advance {
+        group: name("vn-1"),
+        planned_at: Revision(7),
+        transition: Transition::ConfirmQuorum,
+        unlogged_loss: Some("the unlogged tables and sequences of cho-ray were reset".into()),
+    };
     vec![
         ("AdvanceReplication.Promote", advance(promote)),
         ("AdvanceReplication.Open", advance(Transition::Open { timeline: 2 })),
@@ -311,6 +322,7 @@ fn replication() -> Vec<(&'static str, Command)> {
         ("AdvanceReplication.ConfirmLease", advance(Transition::ConfirmLease { length_ms: 1_000 })),
         ("AdvanceReplication.Rebuild", advance(Transition::Rebuild(name("vn-2")))),
         ("AdvanceReplication.Trust", advance(Transition::Trust(name("vn-2")))),
+        ("AdvanceReplication.unlogged_loss", Command::AdvanceReplication(with_loss)),
         ("ManageReplication.SetLease", manage(Action::SetLease { length_ms: 1_000 })),
         ("ManageReplication.Failover", manage(failover)),
         ("ManageReplication.Pause", manage(Action::Pause { duration_ms: 60_000 })),

@@ -82,7 +82,12 @@ fn plan(world: &TestCluster, reported: &[(&str, Role, u64)]) -> Option<Transitio
 }
 
 fn commit(world: &mut TestCluster, transition: Transition) -> Applied {
-    let order = Advance { group: name("rds"), planned_at: rds(&world.state).modified, transition };
+    let order = Advance {
+        group: name("rds"),
+        planned_at: rds(&world.state).modified,
+        transition,
+        unlogged_loss: None,
+    };
     world.say_as(Actor::Pilot, Command::AdvanceReplication(order))
 }
 

@@ -38,6 +38,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
         group: name("vn-1"),
         planned_at: world.state.groups[&name("vn-1")].modified,
         transition: Transition::AwaitMembers([name("vn-2")].into()),
+        unlogged_loss: None,
     };
     let (now, stopped) = (world.state.clock, seen(Role::Stopped));
     advance(&mut world.state, now, order).unwrap();

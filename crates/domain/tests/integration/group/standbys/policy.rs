@@ -6,12 +6,12 @@ use reeve_domain::group::policy::{Edit, only_zone};
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::unlogged::{self, Scan};
 use reeve_domain::group::replication::{
-    Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition,
+    Advance, Cause, Election, Lsn, Observation, Report, Role, StandbyStatus, Transition,
 };
 use reeve_domain::group::updates;
 use reeve_domain::group::updates::window::Window;
 use reeve_domain::tenant::Create;
-use reeve_domain::{Command, Epoch, Stamp};
+use reeve_domain::{Actor, Command, Epoch, Stamp};
 
 use crate::fixture::standbys::{elect, every_edit, manage, set_policy, zone};
 use crate::fixture::{TestCluster, name};
@@ -158,6 +158,33 @@ fn an_update_keeps_unlogged_tables_and_a_switchover_asks_about_their_rows() {
 
         seen.reports.get_mut(&primary).unwrap().is_unhealthy = true;
         assert_eq!(unlogged::consequence(state, group, &seen), None);
+    }
+}
+
+#[test]
+fn the_history_and_the_audit_log_name_the_tenants_whose_unlogged_rows_a_stop_has_lost() {
+    let mut world = TestCluster::hospital().with_standbys();
+    let (primary, tenant) = (name("vn-1"), world.state.tenants.values().next().unwrap().clone());
+    let transition = Transition::Elect(Election {
+        cause: Cause::PrimaryStopped,
+        target: None,
+        shutdown_lsn: Some(Lsn(1)),
+        began: Stamp(1_000),
+    });
+    let (group, mut seen) = (&world.state.groups[&primary], healthy());
+    assert_eq!(unlogged::lost_by_stop(&world.state, group, &seen, &transition), None);
+    seen.reports.get_mut(&primary).unwrap().unlogged =
+        Some(Scan { age_ms: 600_000, exists: true, tenant_count: 1, tenants: vec![tenant.id.clone()] });
+    assert_eq!(unlogged::lost_by_stop(&world.state, group, &seen, &Transition::ConfirmQuorum), None);
+
+    let unlogged_loss = unlogged::lost_by_stop(&world.state, group, &seen, &transition);
+    let order = Advance { group: primary.clone(), planned_at: group.modified, transition, unlogged_loss };
+    let applied = world.say_as(Actor::Pilot, Command::AdvanceReplication(order));
+    world.promote();
+    let record = reeve_domain::audit::decode(&applied.record.unwrap().canonical).unwrap();
+    let requester = world.state.replication[&primary].history[0].requester.as_ref().unwrap();
+    for text in [record.reason.as_str(), requester.reason.as_str()] {
+        assert!(text.ends_with(&format!("sequences of {} were reset", tenant.slug)), "{text}");
     }
 }
 

@@ -26,6 +26,7 @@ mod sections;
 mod setup;
 mod sql;
 pub mod squash;
+mod tools_tables;
 mod version_number;
 
 pub use error::Error;
@@ -39,6 +40,7 @@ pub use sql::{
     Script, Statement, Unit, Warning, lexer, lint, map_roles, redact, split, syntax_errors,
     without_internal_options,
 };
+pub use tools_tables::is_tools_table;
 
 /// Limits on the contents of one folder, including its down scripts and seeds.
 pub mod limits {

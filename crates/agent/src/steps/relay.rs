@@ -4,18 +4,21 @@
 //! exploit that by naming the superuser in its startup message. So the relay never forwards the client's startup
 //! message, and writes a new one instead.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use reeve_database::Server;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::server::settings::SessionSettings;
 use reeve_database::server::stream;
 use reeve_domain::TenantId;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
+use reeve_schema::Removal;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
 use crate::hosting::Hosting;
 
@@ -28,6 +31,13 @@ const STARTUP_BYTES_MAX: usize = 10_000;
 const ANSWER_BYTES_MAX: usize = 1 << 16;
 const AUTHENTICATION: u8 = b'R';
 const NEGOTIATE_VERSION: u8 = b'v';
+const QUERY: u8 = b'Q';
+const PARSE: u8 = b'P';
+/// A longer statement is relayed without being read.
+const STATEMENT_BYTES_MAX: u64 = 64 << 20;
+
+/// See [`Removal::emptied_tables`].
+pub(super) type Emptied = BTreeSet<(Vec<String>, bool)>;
 
 pub(super) struct Relay {
     server: Server,
@@ -36,6 +46,8 @@ pub(super) struct Relay {
     /// The relay's startup options. The client's options are appended, and so can override these.
     options: String,
     sessions: AtomicU32,
+    /// Set if the relay reads the client's statements.
+    emptied: Option<Mutex<Emptied>>,
 }
 
 impl Relay {
@@ -52,6 +64,7 @@ impl Relay {
                 .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
                 .text(),
             sessions: AtomicU32::new(0),
+            emptied: None,
         }
     }
 
@@ -63,7 +76,17 @@ impl Relay {
             database: name.to_owned(),
             options: String::new(),
             sessions: AtomicU32::new(0),
+            emptied: None,
         }
+    }
+
+    /// Makes the relay note the tables that the client empties. In a template, they have no rows that would show that.
+    pub(super) fn watching(self) -> Relay {
+        Relay { emptied: Some(Mutex::default()), ..self }
+    }
+
+    pub(super) fn emptied(&self) -> Emptied {
+        self.emptied.as_ref().map(|emptied| emptied.lock().clone()).unwrap_or_default()
     }
 
     /// How many sessions were started.
@@ -102,7 +125,15 @@ impl Relay {
                 break;
             }
         }
-        tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
+        let Some(emptied) = &self.emptied else {
+            return tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop);
+        };
+        let (mut from_client, mut to_client) = tokio::io::split(client);
+        let (mut from_server, mut to_server) = tokio::io::split(server);
+        tokio::select! {
+            sent = forward_watching(&mut from_client, &mut to_server, emptied) => sent,
+            received = tokio::io::copy(&mut from_server, &mut to_client) => received.map(drop),
+        }
     }
 
     /// Builds the startup message that replaces the client's. Returns `None` if the client asks for another role,
@@ -141,6 +172,32 @@ impl Relay {
             self.role, self.database
         );
         message(b'E', fields.as_bytes())
+    }
+}
+
+/// Forwards the client's messages until it disconnects, and notes the tables that its statements empty.
+async fn forward_watching(
+    client: &mut (impl AsyncRead + Unpin),
+    server: &mut (impl AsyncWrite + Unpin),
+    emptied: &Mutex<Emptied>,
+) -> io::Result<()> {
+    loop {
+        let kind = client.read_u8().await?;
+        let length = client.read_u32().await?;
+        server.write_all(&[&[kind][..], &length.to_be_bytes()].concat()).await?;
+        let mut rest = (&mut *client).take(u64::from(length.saturating_sub(4)));
+        if matches!(kind, QUERY | PARSE) && rest.limit() <= STATEMENT_BYTES_MAX {
+            let mut body = Vec::new();
+            rest.read_to_end(&mut body).await?;
+            // In a Parse message, the prepared statement's name comes first.
+            let sql = body.split(|byte| *byte == 0).nth(usize::from(kind == PARSE)).unwrap_or_default();
+            let found = Removal::emptied_tables(&String::from_utf8_lossy(sql));
+            emptied.lock().extend(found);
+            server.write_all(&body).await?;
+        } else {
+            tokio::io::copy(&mut rest, &mut *server).await?;
+        }
+        server.flush().await?;
     }
 }
 
@@ -197,6 +254,7 @@ mod tests {
             database: "t".into(),
             options: "-c a=1".into(),
             sessions: AtomicU32::new(0),
+            emptied: None,
         }
     }
 
@@ -217,6 +275,23 @@ mod tests {
             let body = format!("user\0t_mig\0database\0{name}\0\0");
             assert_eq!(relay.startup(V3, body.as_bytes()).as_ref(), Some(&expected), "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_watched_client_is_relayed_unchanged_and_its_deletions_are_noted() {
+        let sent = [
+            message(QUERY, b"BEGIN; TRUNCATE app.a CASCADE; DELETE FROM b WHERE id = 1\0"),
+            message(PARSE, b"name\0DELETE FROM \"C\"\0\0\0"),
+            message(b'd', b"TRUNCATE d\0"),
+        ]
+        .concat();
+        let (mut received, emptied) = (Vec::<u8>::new(), Mutex::new(Emptied::new()));
+        let ended = forward_watching(&mut sent.as_slice(), &mut received, &emptied).await;
+        assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(received, sent);
+        let found: Vec<(String, bool)> =
+            emptied.into_inner().into_iter().map(|(name, cascades)| (name.join("."), cascades)).collect();
+        assert_eq!(found, [("C".to_owned(), false), ("app.a".to_owned(), true)]);
     }
 
     #[test]

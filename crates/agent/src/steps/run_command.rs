@@ -111,8 +111,8 @@ async fn migrate(
         let begun = Review::begin(&mut session, &channel.setup).await;
         review = migration_role::close(hosting, tenant, session, begun).await?;
     }
-    let sessions = match lend_login(context, order, &mut tunnel).await {
-        Ok(sessions) => sessions,
+    let relay = match lend_login(context, order, &mut tunnel).await {
+        Ok(relay) => relay,
         Err(error) => {
             migrator::disable_after_error(hosting.server(), tenant).await;
             return Err(error);
@@ -133,6 +133,7 @@ async fn migrate(
         _ => error,
     });
     let (Outcome::Done(isolation) | Outcome::AlreadyTrue(isolation)) = checked?;
+    let sessions = relay.sessions();
     let mut lines = vec![
         format!("the command of {} succeeded, using {sessions} sessions of the migration role", order.client),
         "the login is disabled, and the grants are refreshed".to_owned(),
@@ -145,6 +146,7 @@ async fn migrate(
     let mut dump = template::dump(hosting.server(), tenant).await?;
     let after = Inventory::read(hosting.server(), tenant).await?;
     dump.extend(before.notes_on_drops(&after).into_bytes());
+    dump.extend(before.notes_on_deletions(&relay.emptied()).into_bytes());
     for piece in dump.chunks(FRAME_BYTES_MAX) {
         tunnel.send(piece).await;
     }
@@ -154,11 +156,16 @@ async fn migrate(
     Ok(Proof { lines, ..Proof::default() })
 }
 
-/// Relays the command's sessions until the command ends. Returns the number of sessions that it opened.
-async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunnel) -> Result<u32, Error> {
+/// Relays the command's sessions until the command ends. Returns the relay, which knows what they did.
+async fn lend_login(
+    context: &Context<'_>,
+    order: &RunCommand,
+    tunnel: &mut Tunnel,
+) -> Result<Arc<Relay>, Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let lock_timeout = order.lock_timeout.as_ref().and_then(length).unwrap_or_default();
-    let relay = Arc::new(Relay::for_migration(hosting, tenant, lock_timeout));
+    let relay = Relay::for_migration(hosting, tenant, lock_timeout);
+    let relay = Arc::new(if order.target_version == 0 { relay.watching() } else { relay });
     let password = migrator::enable_for_tool(hosting.server(), tenant).await?;
     polling::migration::prepare(hosting.server(), tenant, None).await?;
     let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), hosting.server().database(tenant));
@@ -193,7 +200,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
         0 => "the command succeeded, but never connected to this database; make it use DATABASE_URL, or PGHOST, \
               PGPORT, PGUSER, PGPASSWORD and PGDATABASE"
             .to_owned(),
-        count => return Ok(count),
+        _ => return Ok(relay),
     };
     Err(Error::permanent("COMMAND_FAILED", why))
 }

@@ -1,11 +1,11 @@
 //! Checks whether the tables and columns that a migration removes hold values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
 use reeve_domain::consequence::some_names;
 use reeve_domain::schema::migration::data_loss::DATA_LOSS;
-use reeve_schema::{Container, File, Removal, Statement};
+use reeve_schema::{Container, File, Removal, Statement, is_tools_table};
 use sqlx::postgres::PgRow;
 use sqlx::{Connection, PgConnection, Row};
 
@@ -112,7 +112,7 @@ pub async fn preview(
     Ok(found)
 }
 
-/// Fails if a migration tool would remove values from a tenant, judging by what the tool has dropped from the template.
+/// Fails if a migration tool would remove values from a tenant, judging by what the tool did to the template.
 pub async fn protect_from_tool(server: &Server, tenant: &TenantId, dump: &File) -> Result<(), Error> {
     let removals: Vec<Removal> =
         Removal::noted(&dump.bytes).iter().flat_map(|sql| Removal::of(sql)).collect();
@@ -161,6 +161,27 @@ impl Inventory {
         }
         notes
     }
+
+    /// The lines for a template's dump that record which of these tables a tool has emptied. `emptied` is from
+    /// [`Removal::emptied_tables`]. A name without a schema stands for that table in every schema.
+    pub fn notes_on_deletions(&self, emptied: &BTreeSet<(Vec<String>, bool)>) -> String {
+        let mut notes = String::new();
+        for (table, ..) in self.0.values().filter(|(_, column, _)| column.is_empty()) {
+            let parts = Removal::name_parts(table);
+            // Some tools empty their own table before they record a version.
+            if matches!(parts.as_slice(), [schema, name] if is_tools_table(schema, name)) {
+                continue;
+            }
+            let found = emptied.iter().filter(|(name, _)| !name.is_empty() && parts.ends_with(name));
+            if let Some(cascades) = found.map(|(_, cascades)| *cascades).max() {
+                notes.push_str(&Removal::note(&format!(
+                    "TRUNCATE {table}{}",
+                    if cascades { " CASCADE" } else { "" }
+                )));
+            }
+        }
+        notes
+    }
 }
 
 fn refusal(found: &[String]) -> Error {
@@ -204,7 +225,7 @@ async fn with_values(
                     Some(false) => {}
                     None => is_incomplete = true,
                 }
-            } else if has_values(session, &target, owner).await? {
+            } else if !found.contains(&name) && has_values(session, &target, owner).await? {
                 found.push(name);
             }
         }

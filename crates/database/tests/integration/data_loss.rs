@@ -113,6 +113,13 @@ pub async fn a_tools_drops_are_told_from_its_renames(postgres: &Postgres) {
         let notes = before.notes_on_drops(&Inventory::read(server, id).await.unwrap());
         File { path: "template.sql".to_owned(), bytes: notes.into_bytes() }
     };
+    let emptied = Removal::emptied_tables("TRUNCATE other.patient, absent; DELETE FROM patient WHERE id = 1");
+    assert_eq!(before.notes_on_deletions(&emptied.into_iter().collect()), "");
+    let emptied = Removal::emptied_tables("SELECT 1; DELETE FROM Patient");
+    let bytes = before.notes_on_deletions(&emptied.into_iter().collect()).into_bytes();
+    let deleted = File { path: "template.sql".to_owned(), bytes };
+    let error = data_loss::protect_from_tool(server, &tenant.spec.id, &deleted).await.unwrap_err();
+    assert!(error.to_string().contains("the values of table public.patient"), "{error}");
     let renamed = dump("V002__rename", "ALTER TABLE patient RENAME name TO title").await;
     data_loss::protect_from_tool(server, &tenant.spec.id, &renamed).await.unwrap();
     let cut = dump("V003__cut", "ALTER TABLE patient ALTER title TYPE varchar(1) USING 'a'").await;

@@ -64,6 +64,28 @@ impl Removal {
         strings(&all).iter().flat_map(|body| in_block(body)).collect()
     }
 
+    /// The tables that any of these statements empties, each with whether that cascades. A name is a table's, or a
+    /// schema's and a table's, without quotes.
+    pub fn emptied_tables(statements: &str) -> Vec<(Vec<String>, bool)> {
+        let mut found = Vec::new();
+        for statement in tokens(statements).split(|token| token.is(";")) {
+            let Some((first, last)) = statement.first().zip(statement.last()) else {
+                continue;
+            };
+            for removal in Removal::of(&statements[first.start..last.end()]) {
+                if let Removal::Rows { table, cascades } = removal {
+                    found.push((Removal::name_parts(&table), cascades));
+                }
+            }
+        }
+        found
+    }
+
+    /// The parts of a qualified name, without quotes.
+    pub fn name_parts(name: &str) -> Vec<String> {
+        tokens(name).iter().step_by(2).map(Token::value).collect()
+    }
+
     /// The line that records in a template's dump that the migration tool had the effect of this statement.
     pub fn note(sql: &str) -> String {
         format!("\n{DROPPED_NOTE}{}\n", serde_json::Value::from(sql))

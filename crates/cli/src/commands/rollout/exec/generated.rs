@@ -6,18 +6,8 @@ use std::hash::{DefaultHasher, Hasher};
 
 use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_schema::lexer::{Class, Lexer, Token};
-use reeve_schema::{Action, Script, Statement};
+use reeve_schema::{Action, Script, Statement, is_tools_table};
 
-/// The history tables that hold ids or durations, except those whose last word is `migration` or `migrations`.
-const HISTORY_TABLES: [&str; 5] = [
-    "_yoyo_log",
-    "atlas_schema_revisions",
-    "databasechangelog",
-    "doctrine_migration_versions",
-    "flyway_schema_history",
-];
-/// The schemas in which a migration tool keeps its history.
-const HISTORY_SCHEMAS: [&str; 2] = ["prisma_contract", "sqitch"];
 /// Enough tokens to name a statement's object, as in `CREATE MATERIALIZED VIEW schema.name`.
 const LEADING_WORDS: usize = 6;
 
@@ -61,7 +51,7 @@ fn add_rows(values: &mut Values, statement: &Statement, rows: &[u8]) {
     let [schema, table, columns @ ..] = names.as_slice() else {
         return;
     };
-    if is_history(schema, table) {
+    if is_tools_table(schema, table) {
         return;
     }
     let mut found = vec![HashSet::new(); columns.len()];
@@ -82,13 +72,6 @@ fn add_literals(values: &mut Values, statement: &Statement) {
     for literal in Lexer::new(&statement.sql).filter(is_literal) {
         values.entry(place.to_owned()).or_default().insert(hash_without_times(literal.text.as_bytes()));
     }
-}
-
-fn is_history(schema: &str, table: &str) -> bool {
-    let table = table.to_ascii_lowercase();
-    matches!(table.rsplit('_').next(), Some("migration" | "migrations"))
-        || HISTORY_TABLES.contains(&table.as_str())
-        || HISTORY_SCHEMAS.contains(&schema)
 }
 
 /// Times differ between two builds too, but they are no secret. They may be inside other values, such as JSON.
@@ -141,24 +124,18 @@ mod tests {
 
     #[test]
     fn random_values_are_found_but_not_times_row_order_or_a_tools_history() {
+        let json = |at: u64, key: u32| format!("1\t{{\"at\": {at}, \"k\": {key}}}");
+        let times = |unix: u64, second: &str| format!("{unix}\t[\"2027-01-08T16:40:{second}Z\"]");
+        let keys = [json(1_799_426_418_123, 1), json(1_799_426_420_007, 2)];
+        let moments = [times(1_799_426_418, "18.123"), times(1_799_426_420, "20.007")];
         for (table, first, second, expected) in [
             ("site", "1\t9c1e-41d2", "1\t07aa-4f00", "public.site.Key"),
             ("site", "481516\ta", "234200\ta", "public.site.id"),
-            (
-                "site",
-                "1\t{\"at\": 1799426418123, \"k\": 1}",
-                "1\t{\"at\": 1799426420007, \"k\": 2}",
-                "public.site.Key",
-            ),
+            ("site", keys[0].as_str(), keys[1].as_str(), "public.site.Key"),
             ("immigration", "1\ta", "1\tb", "public.immigration.Key"),
             ("site", "1\ta\n2\tb", "1\tb\n2\ta", ""),
             ("site", "1\t2027-01-08 23:59:59.5+00", "1\t2027-01-09 00:00:03+00", ""),
-            (
-                "site",
-                "1799426418\t[\"2027-01-08T16:40:18.123Z\"]",
-                "1799426420\t[\"2027-01-08T16:40:20.007Z\"]",
-                "",
-            ),
+            ("site", moments[0].as_str(), moments[1].as_str(), ""),
             ("_prisma_migrations", "9c1e\ta", "07aa\ta", ""),
             ("flyway_schema_history", "1\t31", "1\t28", ""),
         ] {

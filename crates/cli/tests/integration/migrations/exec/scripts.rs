@@ -37,6 +37,8 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     let drops = "psql -Xq -v ON_ERROR_STOP=1 -c 'ALTER TABLE app.ward DROP name'";
     app.exec_script("1.3", drops, 4, &["drop values in 3 tenants", "column app.ward.name"])?;
     app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy").await?;
+    let deletes = "psql -Xq -v ON_ERROR_STOP=1 -c 'DELETE FROM app.ward'";
+    app.exec_script("1.3", deletes, 4, &["drop values in 3 tenants", "table app.ward"])?;
     app.exec_script("1.3 --accept-data-loss", drops, 0, &["3 of 3 done"]).map(drop)
 }
 

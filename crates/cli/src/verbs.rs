@@ -88,6 +88,7 @@ pub const VERBS: &[Verb] = &[
         Kind::Offline,
         Kind::NoPitr,
         Kind::OlderSchema,
+        Kind::ReusedIds,
         Kind::OtherSettings,
     ]),
     verb("tenant hold", Changes, ITEM),
@@ -135,8 +136,12 @@ pub const VERBS: &[Verb] = &[
         .aliases(&["delete", "remove"])
         .reason()
         .accepts(&[Kind::StoreInUse]),
-    verb("restore", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
-    verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema]),
+    verb("restore", Destroys, ITEM).reason().accepts(&[
+        Kind::OlderSchema,
+        Kind::ReusedIds,
+        Kind::OtherSettings,
+    ]),
+    verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::ReusedIds]),
     verb("restore discard", Destroys, ITEM).reason(),
     verb("recover", Changes, LIST).accepts(&[Kind::OtherSettings]),
     verb("mask init", Reads, ITEM).reason(),

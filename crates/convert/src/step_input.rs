@@ -131,13 +131,14 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         }
         (Task::TrialLoad(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::MoveBack(task), Goal::CompareBackup) => Input::CompareBackup(backup_ref(&task.backup)),
-        (Task::MoveBack(_), Goal::FreezeWrites) if state.cluster.version >= RELEASE_0_5 => {
-            Input::ReadSequences(v1::ReadSequences {})
+        (Task::MoveBack(task), Goal::FreezeWrites) if state.cluster.version >= RELEASE_0_5 => {
+            Input::ReadSequences(v1::ReadSequences { refuse_reused_ids: task.refuses_reused_ids })
         }
         (Task::MoveBack(task), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
             database: staged(),
             keep_as: backup::kept_database(&operation.tenant, &operation.id),
             sequences: task.sequences.iter().map(sequences::position).collect(),
+            refuse_reused_ids: task.refuses_reused_ids,
             ..Default::default()
         }),
         (Task::MoveBack(task), _) => arrival_input(operation, &task.backup, task.accept_differences, goal)?,
@@ -250,6 +251,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             },
             keep_as,
             advance_sequences: restore.purpose == Purpose::Replace,
+            refuse_reused_ids: restore.refuses_reused_ids,
             ..Default::default()
         }),
         (_, Goal::DropSideDatabase) => {

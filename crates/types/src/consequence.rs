@@ -51,6 +51,7 @@ kinds! {
     AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     OlderSchema: "older_schema", "keep-version", "A tenant gets an older schema version than its services may need";
+    ReusedIds: "reused_ids", "allow-reused-ids", "A sequence issues ids again that the replaced database has issued";
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
     UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";

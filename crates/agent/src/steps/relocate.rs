@@ -64,8 +64,8 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
         false => Vec::new(),
     };
     let outcome = refuse_writes(context).await?;
-    if matches!(context.input, Some(Input::ReadSequences(_))) {
-        return sequences::report(context, outcome).await;
+    if let Some(Input::ReadSequences(order)) = context.input {
+        return sequences::report(context, outcome, order.refuse_reused_ids).await;
     }
     departure.mark_end(streams, &current).await?;
     Ok(departure.report(outcome))

@@ -7,7 +7,7 @@ use reeve_domain::consequence::some_names;
 use sqlx::{PgConnection, Row};
 
 use crate::error::Error;
-use crate::identifiers::{ours, quoted};
+use crate::identifiers::{literal, ours, quoted};
 use crate::server::Server;
 
 const LIST: &str = include_str!("sequences.sql");
@@ -58,6 +58,26 @@ pub async fn wait_until_alone(session: &mut PgConnection) -> Result<(), Error> {
 /// would run as the admin account. `pg_sequence_last_value` is safe from that, but returns NULL after
 /// `setval(…, false)`.
 pub async fn read(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
+    read_with(session, |sequence| format!("SELECT last_value, is_called FROM {};", sequence.name)).await
+}
+
+/// Like [`read`], while the tenant is at work. A sequence counts as unused after `setval(…, false)`.
+pub async fn read_live(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
+    let query = |sequence: &Sequence| {
+        format!(
+            "SELECT coalesce(value, '{}'), value IS NOT NULL FROM pg_sequence_last_value(to_regclass({})) AS value;",
+            sequence.start,
+            literal(&sequence.name)
+        )
+    };
+    read_with(session, query).await
+}
+
+/// `query` returns a statement that selects the sequence's last value, and whether that was issued.
+async fn read_with(
+    session: &mut PgConnection,
+    query: fn(&Sequence) -> String,
+) -> Result<(Vec<Sequence>, Option<String>), Error> {
     let (mut all, mut denied) = (Vec::new(), Vec::<String>::new());
     for row in sqlx::query(LIST).fetch_all(&mut *session).await? {
         if !row.try_get::<bool, _>(7)? {
@@ -76,7 +96,7 @@ pub async fn read(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<S
         });
     }
     for batch in all.chunks_mut(BATCH) {
-        read_positions(session, batch).await?;
+        read_positions(session, batch, query).await?;
     }
     let warning = (!denied.is_empty()).then(|| {
         format!(
@@ -87,11 +107,12 @@ pub async fn read(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<S
     Ok((all, warning))
 }
 
-async fn read_positions(session: &mut PgConnection, batch: &mut [Sequence]) -> Result<(), Error> {
-    let mut script = String::new();
-    for sequence in batch.iter() {
-        script += &format!("SELECT last_value, is_called FROM {};", sequence.name);
-    }
+async fn read_positions(
+    session: &mut PgConnection,
+    batch: &mut [Sequence],
+    query: fn(&Sequence) -> String,
+) -> Result<(), Error> {
+    let script: String = batch.iter().map(query).collect();
     let rows = sqlx::raw_sql(ours(script)).fetch_all(session).await?;
     for (sequence, row) in batch.iter_mut().zip(rows) {
         sequence.last_value = row.try_get(0)?;

@@ -29,6 +29,10 @@ pub async fn a_closed_database_gets_the_positions_of_another(postgres: &Postgres
     let (positions, denied) =
         sequences::read(&mut server.control(replaced.database()).await.unwrap()).await.unwrap();
     assert_eq!(denied, None);
+    let (live, _) =
+        sequences::read_live(&mut server.control(replaced.database()).await.unwrap()).await.unwrap();
+    let differing = live.iter().filter(|one| !positions.contains(one)).map(|one| one.name.as_str());
+    assert_eq!((live.len(), differing.collect::<Vec<_>>()), (positions.len(), vec!["public.fixed"]));
 
     postgres.as_operator(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS false", restored.database())).await;
     let mut session = sequences::session(server, restored.database()).await.unwrap();

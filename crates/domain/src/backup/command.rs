@@ -200,10 +200,11 @@ impl Command {
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
-                    .since_if(RELEASE_0_5, order.refuses_older_schema)
+                    .since_if(RELEASE_0_5, order.refuses_older_schema || order.refuses_reused_ids)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
                 Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_5, order.refuses_reused_ids)
                     .detail(move || order.operation.to_string()),
             Command::Clone(order) => {
                 let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
@@ -271,6 +272,7 @@ impl Command {
                 let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
                 Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
                     .accepting(order.accept_differences)
+                    .since_if(RELEASE_0_5, order.refuses_reused_ids)
                     .detail(move || order.operation.to_string())
             }
             Command::Evacuate(order) => {

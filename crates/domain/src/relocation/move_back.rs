@@ -37,6 +37,9 @@ pub struct Start {
     /// Only lists what would be lost.
     pub compare_only: bool,
     pub accept_differences: Accept,
+    /// Stop before the swap if a sequence cannot be advanced to its position on the current group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_reused_ids: bool,
 }
 
 /// A move back in progress.
@@ -54,6 +57,9 @@ pub struct MoveBack {
     /// The sequences on the current group, from the freeze until the swap. The loaded database advances to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sequences: Vec<Sequence>,
+    /// See [`Start::refuses_reused_ids`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_reused_ids: bool,
 }
 
 /// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
@@ -84,6 +90,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         schema_checksum: kept.schema_checksum.clone(),
         accept_differences: order.accept_differences,
         sequences: Vec::new(),
+        refuses_reused_ids: order.refuses_reused_ids,
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);

@@ -6,7 +6,7 @@
 use reeve_convert::sequences::{position, position_from_wire};
 use reeve_database::backup::sequences;
 use reeve_database::{Error, Server};
-use reeve_domain::backup::restore::sequences::Sequence;
+use reeve_domain::backup::restore::sequences::{self as plan, REUSED_IDS, Sequence};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::{SequencePosition, SequencesRead, step_report};
 use sqlx::{Connection, PgConnection};
@@ -28,10 +28,16 @@ pub(super) struct Handover {
     /// The process ids of the sessions, which the swap must not end.
     pub pids: Vec<i32>,
     pub warnings: Vec<String>,
+    refuses_reuse: bool,
 }
 
 impl Handover {
-    pub async fn open(context: &Context<'_>, incoming: &str, is_lost: bool) -> Result<Handover, Error> {
+    pub async fn open(
+        context: &Context<'_>,
+        incoming: &str,
+        is_lost: bool,
+        refuses_reuse: bool,
+    ) -> Result<Handover, Error> {
         let server = context.hosting.server();
         let opened = match is_lost {
             true => Err(Error::permanent("TENANT_LOST", "the server has lost it")),
@@ -45,7 +51,7 @@ impl Handover {
         };
         let mut incoming = sequences::session(server, incoming).await?;
         let pids = vec![pid(&mut outgoing).await?, pid(&mut incoming).await?];
-        Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new() })
+        Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new(), refuses_reuse })
     }
 
     /// Runs at the same time as the renames, which stop the tenant's writes.
@@ -56,13 +62,44 @@ impl Handover {
         match read_last(&mut outgoing).await {
             Ok((replaced, denied)) => {
                 let left_out = sequences::advance(&mut incoming, &replaced).await?;
-                self.warnings.extend(denied.into_iter().chain(left_out));
+                self.warnings.extend(unless_refused(denied.into_iter().chain(left_out), self.refuses_reuse)?);
             }
             Err(error) => self.warnings.push(unreadable(context, error)?),
         }
         let _ = incoming.close().await;
         let _ = outgoing.close().await;
         Ok(())
+    }
+}
+
+/// Fails if a sequence cannot be carried into `incoming`. [`Handover::run`] would find that too, but only after the
+/// swap has ended the tenant's sessions and its change streams.
+pub(super) async fn check(context: &Context<'_>, incoming: &str) -> Result<(), Error> {
+    let server = context.hosting.server();
+    let read = match server.control(&server.database(&context.tenant.id)).await {
+        Ok(mut session) => sequences::read_live(&mut session).await,
+        Err(error) => Err(error),
+    };
+    // Whether a failure is damage is decided during the swap.
+    let Ok((replaced, denied)) = read else {
+        return Ok(());
+    };
+    let mut session = sequences::session(server, incoming).await?;
+    let (restored, _) = sequences::read(&mut session).await?;
+    let _ = session.close().await;
+    let (_, left_out) = plan::advance(&restored, &replaced);
+    unless_refused(denied.into_iter().chain(left_out), true).map(drop)
+}
+
+/// Returns the warnings about ids that may be issued again, or fails with them if the caller has not accepted that.
+pub(super) fn unless_refused(
+    found: impl IntoIterator<Item = String>,
+    refuses: bool,
+) -> Result<Vec<String>, Error> {
+    let found = Vec::from_iter(found);
+    match refuses && !found.is_empty() {
+        true => Err(Error::permanent(REUSED_IDS, format!("{} (--allow-reused-ids)", found.join("; ")))),
+        false => Ok(found),
     }
 }
 
@@ -76,25 +113,29 @@ async fn read_last(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<
 }
 
 /// Adds the sequences of the tenant's database to the outcome of the step that has frozen it.
-pub(in crate::steps) async fn report(context: &Context<'_>, frozen: Outcome) -> StepResult {
+pub(in crate::steps) async fn report(
+    context: &Context<'_>,
+    frozen: Outcome,
+    refuses_reuse: bool,
+) -> StepResult {
     let server = context.hosting.server();
     let read = match server.control(&server.database(&context.tenant.id)).await {
         Ok(mut session) => sequences::read(&mut session).await,
         Err(error) => Err(error),
     };
-    let (all, warning) = match read {
-        Ok(found) => found,
-        Err(error) => (Vec::new(), Some(unreadable(context, error)?)),
+    let (all, mut warnings) = match read {
+        Ok((all, denied)) => (all, unless_refused(denied, refuses_reuse)?),
+        Err(error) => (Vec::new(), vec![unreadable(context, error)?]),
     };
-    let mut warnings = Vec::from_iter(warning);
     let (mut sequences, mut bytes) = (Vec::new(), 0);
     for sequence in all.iter().filter(|one| one.is_used()) {
         bytes += sequence.name.len() + sequence.column.len() + POSITION_BYTES;
         if bytes > REPORT_BYTES_MAX {
-            warnings.push(format!(
+            let why = format!(
                 "a move back advances only the oldest {} sequences, so the others may issue ids again",
                 sequences.len()
-            ));
+            );
+            warnings.extend(unless_refused([why], refuses_reuse)?);
             break;
         }
         sequences.push(position(sequence));

@@ -45,6 +45,9 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     adopted::refuse_foreign_database(hosting.server(), tenant).await?;
+    if order.advance_sequences && order.refuse_reused_ids {
+        sequences::check(context, incoming.name()).await?;
+    }
     // This comes before the empty database below is created, because it copies from the tenant's database if it exists.
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let name = hosting.server().database(tenant);
@@ -61,11 +64,11 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     }
     let outgoing = oid(hosting, &name).await?;
     let mut handover = match order.advance_sequences {
-        true => Handover::open(context, incoming.name(), is_lost).await?,
+        true => Handover::open(context, incoming.name(), is_lost, order.refuse_reused_ids).await?,
         false => Handover::default(),
     };
     let left_out = sequences::advance(hosting.server(), incoming.name(), &order.sequences).await?;
-    handover.warnings.extend(left_out);
+    handover.warnings.extend(sequences::unless_refused(left_out, order.refuse_reused_ids)?);
 
     let (live, incoming, kept) = (quoted(&name), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the existing sessions to end.

@@ -274,6 +274,13 @@ pub(super) const CODES: &[Row] = &[
         "Choose a later time, or repeat the restore with `--keep-version` and then migrate the tenant.",
     ),
     (
+        "REUSED_IDS",
+        "A sequence of the tenant cannot be carried into the database that should replace the tenant's database, so \
+         its ids would be issued again. No database was replaced.",
+        "Repeat the command with `--allow-reused-ids`. Then advance the named sequences with `setval`, before the \
+         application uses them.",
+    ),
+    (
         "SWAP_FAILED",
         "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",

@@ -43,7 +43,14 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     // The replaced database had issued 150 ids, and one more in the transaction that the swap ended.
     app.expect_sql("hue", LAST_ID, "152").await?;
 
-    app.expect("restore undo hue --confirm hue", 0, &[])?;
+    // The replaced database lacks this sequence, so it could issue the number 1 again.
+    let database = app.sql("hue", "SELECT current_database()").await?;
+    let invoice =
+        format!("SET ROLE {database}_ddl; CREATE SEQUENCE public.invoice; SELECT nextval('public.invoice')");
+    app.sql("hue", &invoice).await?;
+    app.expect("restore undo hue --confirm hue", 8, &["REUSED_IDS", "public.invoice", "--allow-reused-ids"])?;
+    app.expect_sql("hue", "SELECT last_value FROM public.invoice", "1").await?;
+    app.expect("restore undo hue --confirm hue --allow-reused-ids", 0, &["public.invoice"])?;
     app.expect_digest("hue", &after).await?;
     app.admit("hue", 1).await?;
     app.expect_sql("hue", LAST_ID, "153").await?;

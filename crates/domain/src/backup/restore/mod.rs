@@ -140,6 +140,9 @@ pub struct Restore {
     /// See [`Replace::refuses_older_schema`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refuses_older_schema: bool,
+    /// See [`Replace::refuses_reused_ids`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_reused_ids: bool,
 }
 
 /// The result of the step `load_database`.
@@ -172,6 +175,9 @@ pub struct Replace {
     /// Stop before the swap if the loaded database has an older schema version than the tenant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refuses_older_schema: bool,
+    /// Stop before the swap if a sequence cannot be advanced to its position in the replaced database.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_reused_ids: bool,
 }
 
 /// Swaps the most recently replaced database back in. The current database is then kept as a replaced database.
@@ -183,6 +189,9 @@ pub struct Undo {
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
+    /// See [`Replace::refuses_reused_ids`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_reused_ids: bool,
 }
 
 /// Restores an existing or deleted tenant into a new tenant.
@@ -233,13 +242,15 @@ pub(super) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace)
     let source = Source::at(state, at, &order.tenant, &order.point, &order.operation)?;
     let mut restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
     restore.refuses_older_schema = order.refuses_older_schema;
+    restore.refuses_reused_ids = order.refuses_reused_ids;
     restore.start(state, at, actor, order.operation, order.tenant, order.turn)
 }
 
 pub(super) fn undo(state: &mut State, at: Stamp, actor: &str, order: Undo) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
     tenant.check_confirmed(&order.confirm)?;
-    let restore = Restore::new(Source::Kept(last_kept(state, tenant)?.clone()), Purpose::Replace);
+    let mut restore = Restore::new(Source::Kept(last_kept(state, tenant)?.clone()), Purpose::Replace);
+    restore.refuses_reused_ids = order.refuses_reused_ids;
     restore.start(state, at, actor, order.operation, order.tenant, order.turn)
 }
 
@@ -471,6 +482,7 @@ impl Restore {
             masking: None,
             follow: None,
             refuses_older_schema: false,
+            refuses_reused_ids: false,
         }
     }
 
@@ -846,9 +858,9 @@ impl Workflow for Restore {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
-        // masking rules alone may make the load fail. An older schema is no fault of the backup either.
+        // masking rules alone may make the load fail. A refused consequence is no fault of the backup either.
         if !is_deleted
-            && operation.reason != OLDER_SCHEMA
+            && ![OLDER_SCHEMA, sequences::REUSED_IDS].contains(&operation.reason.as_str())
             && self.masking.is_none()
             && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
         {

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::consequence::some_names;
 
+/// The code of an operation that stopped before its swap, because a sequence would issue ids again.
+pub const REUSED_IDS: &str = "REUSED_IDS";
+
 /// A sequence and its position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -31,6 +31,7 @@ pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> bac
         turn: Default::default(),
         accept_differences: Accept::Everything,
         refuses_older_schema: false,
+        refuses_reused_ids: false,
     })
 }
 
@@ -107,6 +108,7 @@ fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_
             turn: Default::default(),
             accept_differences: Accept::Definitions,
             refuses_older_schema: false,
+            refuses_reused_ids: false,
         })
     };
     let command = Command::Backup(accepting(OperationId::from_random(99)));

@@ -153,6 +153,7 @@ impl TestCluster {
                 turn: Default::default(),
                 accept_differences: Accept::Nothing,
                 refuses_older_schema: false,
+                refuses_reused_ids: false,
             })
         })
     }
@@ -165,6 +166,7 @@ impl TestCluster {
                 operation,
                 confirm,
                 turn: Default::default(),
+                refuses_reused_ids: false,
             })
         })
     }

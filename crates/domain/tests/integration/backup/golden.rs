@@ -186,6 +186,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 turn: scheduling,
                 accept_differences: Accept::Nothing,
                 refuses_older_schema: false,
+                refuses_reused_ids: false,
             }),
         ),
         (
@@ -195,6 +196,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 confirm: confirm(),
                 turn: scheduling,
+                refuses_reused_ids: false,
             }),
         ),
         (
@@ -257,6 +259,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 confirm: confirm(),
                 compare_only: false,
                 accept_differences: Accept::Nothing,
+                refuses_reused_ids: false,
             }),
         ),
         ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
@@ -334,9 +337,29 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         turn: Default::default(),
         accept_differences: Accept::Definitions,
         refuses_older_schema: false,
+        refuses_reused_ids: false,
     };
     let checked = Replace { refuses_older_schema: true, ..only_definitions.clone() };
     commands.push(("Backup.Restore.refuses_older_schema", Command::Backup(Backup::Restore(checked))));
+    let restore = Replace { refuses_reused_ids: true, ..only_definitions.clone() };
+    let undo = Undo {
+        tenant: tenant(),
+        operation: operation(),
+        confirm: confirm(),
+        turn: Default::default(),
+        refuses_reused_ids: true,
+    };
+    let back = move_back::Start {
+        tenant: tenant(),
+        operation: operation(),
+        confirm: confirm(),
+        compare_only: false,
+        accept_differences: Accept::Nothing,
+        refuses_reused_ids: true,
+    };
+    commands.push(("Backup.Restore.refuses_reused_ids", Command::Backup(Backup::Restore(restore))));
+    commands.push(("Backup.UndoRestore.refuses_reused_ids", Command::Backup(Backup::UndoRestore(undo))));
+    commands.push(("Backup.MoveBack.refuses_reused_ids", Command::Backup(Backup::MoveBack(back))));
     commands.push(("Backup.Restore.Definitions", Command::Backup(Backup::Restore(only_definitions))));
     commands.extend(online::grown_commands());
     commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));

@@ -7,6 +7,7 @@ use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::Undelete;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::older_schema::{OLDER_SCHEMA, consequences};
+use reeve_domain::backup::restore::sequences::REUSED_IDS;
 use reeve_domain::backup::restore::{Point, Replace, Undo};
 use reeve_domain::machine::operation::{Goal, Status};
 
@@ -23,6 +24,7 @@ fn restore(world: &TestCluster, point: Point) -> Backup {
         turn: Default::default(),
         accept_differences: Accept::Nothing,
         refuses_older_schema: true,
+        refuses_reused_ids: false,
     })
 }
 
@@ -48,6 +50,7 @@ fn a_backup_or_a_time_from_before_a_migration_has_a_consequence() {
         let found = described(&world, &restore(&world, point));
         assert_eq!(found.contains("cho-ray would have schema version 6 instead of 7"), is_older, "{found}");
         assert_eq!(found.contains("`reeve tenant migrate cho-ray`"), is_older, "{found}");
+        assert_eq!(found.contains("would start over"), is_older, "{found}");
     }
 }
 
@@ -74,10 +77,20 @@ fn an_older_version_that_only_the_load_reveals_stops_the_restore_unless_it_was_a
         operation: world.next_operation(),
         confirm: "cho-ray".into(),
         turn: Default::default(),
+        refuses_reused_ids: false,
     });
     assert_eq!(described(&world, &undo), "");
     set_version(&mut world, 7);
     assert!(described(&world, &undo).contains("6 instead of 7"));
+}
+
+#[test]
+fn a_restore_that_stops_for_its_sequences_is_no_failure_of_the_backup() {
+    let mut world = cluster();
+    world.back_up(1);
+    let stopped = world.start_restore(1, Point::Latest).unwrap();
+    world.fail_at(&stopped, Goal::SwapDatabase, REUSED_IDS);
+    assert!(world.catalog(1).kept.is_empty() && world.catalog(1).restore_failure.is_none());
 }
 
 #[test]

@@ -61,6 +61,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
             turn: Default::default(),
             accept_differences: Accept::Nothing,
             refuses_older_schema: false,
+            refuses_reused_ids: false,
         })
     });
     assert_eq!(unconfirmed, Err(Refusal::ConfirmationMissing("bach-mai".into())));

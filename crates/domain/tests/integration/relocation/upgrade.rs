@@ -98,6 +98,7 @@ fn start_move_back(
             confirm: confirm.to_owned(),
             compare_only,
             accept_differences: Accept::Nothing,
+            refuses_reused_ids: false,
         })
     })
 }

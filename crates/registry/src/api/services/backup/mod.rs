@@ -344,8 +344,8 @@ impl BackupService for BackupHandler {
             confirm,
             turn: scheduling,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
-            refuses_older_schema: !call.accepts(Kind::OlderSchema)
-                && self.ctx.state().cluster.version >= RELEASE_0_5,
+            refuses_older_schema: self.refuses(&call, Kind::OlderSchema),
+            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
         });
         let intent = self.checking_schema(&call, command, key).await?;
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
@@ -366,6 +366,7 @@ impl BackupService for BackupHandler {
             operation: new_operation(),
             confirm,
             turn: scheduling,
+            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
         });
         let intent = self.checking_schema(&call, command, key).await?;
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
@@ -505,6 +506,7 @@ impl BackupService for BackupHandler {
             confirm,
             compare_only: wire.compare_only,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
         });
         let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
@@ -613,6 +615,11 @@ impl BackupHandler {
         let found = older_schema::consequences(&state, &command);
         let settings = placement::consequences(&state, &command);
         Ok(intent(command, key).with_consequences(found).with_consequences(settings))
+    }
+
+    /// Whether an operation must stop if one of its steps finds a consequence of this kind.
+    fn refuses(&self, call: &AdmittedCall, kind: Kind) -> bool {
+        !call.accepts(kind) && self.ctx.state().cluster.version >= RELEASE_0_5
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {

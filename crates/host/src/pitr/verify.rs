@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use reeve_database::Error;
-use reeve_domain::backup::wal_archive::bases::BASES_MAX;
+use reeve_domain::backup::wal_archive::bases::{BASES_MAX, full_of};
 use reeve_proto::v1::{BaseBackupOutcome, WalRepository};
 use reeve_storage::backup::pgbackrest::damage::{OldestSegment, Verified};
-use reeve_storage::backup::wal::Segment;
+use reeve_storage::backup::wal::{SEGMENT_BYTES, Segment};
 use tracing::warn;
 
 use super::continuity::Base;
@@ -51,8 +51,9 @@ pub(super) async fn verify(
     found.missing.retain(|segment| !oldest.contains(segment));
     found.damaged_count += oldest.len() as u64;
     found.damaged.extend(oldest);
-    let labels = bases.into_iter().rev().take(BASES_MAX).map(|base| base.label);
-    let (intact, damaged): (Vec<String>, Vec<String>) = labels.partition(|label| found.valid.contains(label));
+    let labels = bases.iter().rev().take(BASES_MAX).map(|base| base.label.clone());
+    let (intact, damaged): (Vec<String>, Vec<String>) =
+        labels.partition(|label| found.is_usable(label, &bases));
     let error = found.wal_error().unwrap_or_default();
     if !(damaged.is_empty() && error.is_empty()) {
         warn!(?damaged, wal = error, "the verification found damage");
@@ -132,6 +133,18 @@ impl Pass {
         self.valid.extend(second.valid);
     }
 
+    /// Whether a base backup's files are intact, and a restore can use them. That needs the WAL that was written during
+    /// this backup, or during one of its differential backups.
+    fn is_usable(&self, label: &str, all: &[Base]) -> bool {
+        let has_wal = |base: &Base| {
+            let numbers = base.start.number..base.stop_lsn.div_ceil(SEGMENT_BYTES);
+            let mut lost = self.damaged.iter().chain(&self.missing);
+            !lost.any(|one| one.timeline == base.start.timeline && numbers.contains(&one.number))
+        };
+        self.valid.iter().any(|valid| valid == label)
+            && all.iter().any(|base| (base.label == label || full_of(&base.label) == label) && has_wal(base))
+    }
+
     fn wal_error(&self) -> Option<String> {
         let (damaged, missing) = (self.damaged_count, self.missing.len());
         let newest = self.damaged.iter().chain(&self.missing).max();
@@ -145,6 +158,31 @@ impl Pass {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_base_backup_is_not_usable_without_its_own_wal() {
+        let base = |(label, number): (&str, u64)| Base {
+            label: label.to_owned(),
+            is_full: label.ends_with('F'),
+            start: Segment { timeline: 1, number },
+            stop_lsn: (number + 1) * SEGMENT_BYTES + 1,
+            usable_from: 0,
+            size_bytes: 0,
+        };
+        let all = [("1F", 2), ("2F", 5), ("2F_3D", 8)].map(base);
+        let cases = [(2, "2F 2F_3D"), (3, "2F 2F_3D"), (4, "1F 2F 2F_3D"), (5, "1F 2F 2F_3D"), (8, "1F 2F")];
+        for (number, expected) in cases {
+            let pass = Pass {
+                valid: all.iter().map(|base| base.label.clone()).collect(),
+                damaged_count: 1,
+                damaged: [Segment { timeline: 1, number }].into(),
+                missing: BTreeSet::new(),
+            };
+            let usable: Vec<&str> =
+                pass.valid.iter().map(String::as_str).filter(|label| pass.is_usable(label, &all)).collect();
+            assert_eq!(usable.join(" "), expected, "segment {number}");
+        }
+    }
 
     #[test]
     fn wal_counts_as_damaged_or_missing_only_if_both_passes_agree() {

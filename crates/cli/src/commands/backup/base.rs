@@ -137,7 +137,8 @@ async fn verify(args: JobArgs, session: &Session) -> Result<(), Failure> {
     let fix = "see `reeve explain BaseBackupDamaged`";
     if !damaged.is_empty() {
         let what = format!("group {group} has damaged base backups");
-        return Err(Failure::new(Exit::Found, what, damaged.join(", ")).fix(fix));
+        let wal = if error.is_empty() { String::new() } else { format!("; {error}") };
+        return Err(Failure::new(Exit::Found, what, damaged.join(", ") + &wal).fix(fix));
     }
     match (error.is_empty(), is_complete) {
         (true, _) => Ok(()),

@@ -58,8 +58,10 @@ async fn a_verification_reports_damaged_oldest_segments_and_checks_the_rest() ->
     let kept = files_below(&archive)?.into_iter().filter(|file| file.to_string_lossy().ends_with(".damaged"));
     ensure!(kept.count() == last + 1);
     app.eventually("alert ls", |alerts| alerts.to_string().contains("WalSegmentMissing")).await?;
-    app.eventually("backup base ls", |listed| listed.to_string().matches("\"label\"").count() == 2).await?;
-    app.expect("backup base ls", 0, &["verified"])?;
+    // The first base backup has lost its WAL, so a new full backup replaces it.
+    app.eventually("backup base ls", |listed| listed.to_string().matches("\"full\"").count() >= 2).await?;
+    let listed = app.admin.json("backup base ls", 0)?.to_string();
+    ensure!(listed.contains(r#""state":"damaged""#) && !listed.contains(r#""state":"verified""#), "{listed}");
     let digest = app.digest("hue").await?;
     app.open_window("hue").await?;
     app.expect(&restore("hue", "latest"), 0, &[])?;

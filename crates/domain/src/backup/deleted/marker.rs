@@ -6,9 +6,9 @@
 
 use crate::backup::restore::window;
 use crate::backup::{self, Store, deleted, store};
-use crate::cluster::version::RELEASE_0_4;
+use crate::cluster::version::{RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{Stamp, TenantId};
-use crate::machine::operation::{Goal, Kind, Operation, Status};
+use crate::machine::operation::{Goal, Kind, Operation, Status, Task};
 use crate::machine::state::State;
 use crate::relocation::evacuation::NOT_IN_ARCHIVE;
 use crate::relocation::unknown_databases;
@@ -69,7 +69,15 @@ pub(crate) fn is_confirmed(state: &State, operation: &Operation, from: &Name) ->
 /// Deletes the tenant from the registry again. The first deletion was lost when the registry was restored from an
 /// older backup.
 pub(crate) fn delete_again(state: &mut State, at: Stamp, tenant: &TenantId, is_erased: bool) {
-    deleted::remember_status(state, tenant);
+    // A recovery suspends a tenant whose deletion it interrupts. That deletion has recorded the real status.
+    let is_interrupted = |one: &Operation| {
+        one.tenant == *tenant
+            && one.status == Status::Stuck
+            && matches!(one.task.as_deref(), Some(Task::Delete(_)))
+    };
+    if state.cluster.version < RELEASE_0_5 || !state.operations.values().any(|one| is_interrupted(one)) {
+        deleted::remember_status(state, tenant);
+    }
     state.remove_tenant(tenant, at);
     if is_erased {
         // Close the restore window, because the WAL archive may still hold the erased rows.

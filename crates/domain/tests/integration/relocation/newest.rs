@@ -248,6 +248,27 @@ fn a_tenant_whose_deletion_was_interrupted_comes_back_suspended() {
 }
 
 #[test]
+fn an_interrupted_deletion_that_had_dropped_the_database_does_not_make_an_undelete_suspended() {
+    let mut world = running();
+    world.back_up(1);
+    world.start_delete(1, false).unwrap();
+    let end = world.now;
+    lose_both(&mut world, true);
+    start(&mut world, "vn-1", "vn-3");
+    answer(&mut world, [(end, Found::Whole), (end, Found::Left)]);
+    while let Some(operation) = advance(&mut world).into_iter().find(|id| !world.op(id).has_ended()) {
+        if world.op(&operation).tenant == tenant(1) {
+            let mut goals = world.op(&operation).steps.iter().map(|step| step.goal);
+            let goal = goals.find(|goal| matches!(goal, Goal::CreateRoles | Goal::AdoptDatabase)).unwrap();
+            world.fail_at(&operation, goal, reeve_domain::backup::deleted::marker::DELETED);
+            break;
+        }
+        world.finish(&operation);
+    }
+    assert!(!world.state.tenants.contains_key(&tenant(1)) && !world.catalog(1).was_suspended);
+}
+
+#[test]
 fn a_backup_that_was_finished_after_the_registrys_backup_is_used_and_never_cleaned_up() {
     for (is_deletion, is_found) in [(false, true), (true, true), (true, false)] {
         let mut world = running();

@@ -43,6 +43,10 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         let streams = handover::starting(state, operation);
         return (!streams.is_empty()).then_some(Input::Audit(v1::MovedStreams { streams }));
     }
+    if goal == Goal::Migrate && state.tenant(&operation.tenant).is_ok_and(|tenant| tenant.schema.target != 0)
+    {
+        return Some(Input::PinnedVersion(v1::PinnedVersion {}));
+    }
     let staged = || backup::staged_database(&operation.tenant, &operation.id);
     let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
     Some(match (operation.task.as_deref()?, goal) {

@@ -11,6 +11,7 @@ use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, pending, privileges, templates};
 use reeve_domain::schema::migration::trial;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order::Input;
 use reeve_schema::Migration;
 use sha2::{Digest, Sha256};
 use sqlx::PgConnection;
@@ -139,6 +140,11 @@ async fn apply_versions(
     let mut progress = apply_unversioned(&mut runner, &ledger, repeatables, is_newest).await?;
     progress.applied += pending.len();
     privileges::grant(session, &channel.setup).await?;
+    if matches!(context.input, Some(Input::PinnedVersion(_))) && !is_newest && channel.templates.is_none() {
+        let so_far: Vec<&Migration> =
+            channel.bootstrap.iter().chain(&channel.versions[..target]).chain(repeatables).collect();
+        Review::check_pinned(session, &channel.setup, &so_far).await?;
+    }
     if let Some(review) = review {
         let files: Vec<&Migration> = channel.bootstrap.iter().chain(files).collect();
         review.finish(session, Some(files)).await?;

@@ -117,7 +117,7 @@ async fn a_push_stops_at_what_default_grants_would_open(fleet: &Fleet) -> Result
         has_function_privilege('seen()', 'EXECUTE'))";
     ensure!(app.as_application("views", seen).await? == "011f");
 
-    // A tenant can stay between two new versions, but not within the history of a first push.
+    // A tenant can stay between two new versions. Within the history of a first push, only a pin can put it.
     let files = [
         ("1_a.sql", "CREATE TABLE n (id int); CREATE VIEW v AS TABLE n;"),
         ("2_b.sql", "ALTER TABLE n ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON n USING (false);"),
@@ -126,7 +126,10 @@ async fn a_push_stops_at_what_default_grants_would_open(fleet: &Fleet) -> Result
     let between = Channel::unpushed(fleet, "between").await?;
     between.push(&files[..1])?;
     between.push_with(&files[1..], "", 8, &["through public.v. In 2_b.sql"])?;
-    Channel::unpushed(fleet, "history").await?.push_with(&files, "", 0, &[])?;
+    let history = Channel::unpushed(fleet, "history").await?;
+    history.push_with(&files, "", 0, &[])?;
+    let create = "tenant create halfway --region vn --channel history --schema-version 2";
+    history.expect(create, 8, &["through public.v. Choose a later version"])?;
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Finds what automatic grants would open against the intent of a channel's migrations.
 //!
 //! A review runs only in a scratch database: the trial of a push, or the template of `rollout exec`. So it stops a new
-//! version, and never changes a tenant or keeps one from being created.
+//! version, and never changes a tenant. Only a tenant that is created at an older, pinned version is checked itself.
 //!
 //! In a tenant, `PUBLIC` may call no routine, so a revocation from `PUBLIC` leaves no trace in the catalogs. During a
 //! review, `PUBLIC` gets the privileges that it has by default in PostgreSQL, and the catalogs then show what it lost.
@@ -73,6 +73,27 @@ impl Review {
         }
         let place = format!("In {} or before it", version.migration.file.path);
         Err(unusable(open_views(&views, &place)))
+    }
+
+    /// Fails if a view is open in a new tenant that is pinned at an older version. The versions of a channel's first
+    /// push are checked only by their end result. Call it after [`super::grant`].
+    pub async fn check_pinned(
+        session: &mut PgConnection,
+        setup: &Setup,
+        files: &[&Migration],
+    ) -> Result<(), Error> {
+        if setup.grants == Some(Grants::Stated) {
+            return Ok(());
+        }
+        let mut views = pairs(session, VIEWS).await?;
+        let grants = grants_to_application(files);
+        views.retain(|view| !grants.iter().any(|grant| grant.contains(&words(&view.1))));
+        match views.is_empty() {
+            true => Ok(()),
+            false => {
+                Err(unusable(open_views(&views, "Choose a later version. Or, in a migration up to this one")))
+            }
+        }
     }
 
     /// Call it after [`super::grant`]. `files` is `None` if a migration tool has run instead of files.

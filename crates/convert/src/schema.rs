@@ -45,6 +45,7 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
         history_table: from.settings.history_table.clone(),
         options: from.options().map(options_to_wire),
         new_tenant_limit: from.new_tenant_limit,
+        trial_adds_after: from.trial_adds_after,
         earlier_files: from
             .earlier_files
             .iter()

@@ -30,6 +30,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
         start_callbacks: Vec::new(),
         bootstrap: None,
         earlier: BTreeMap::new(),
+        trial_adds_after: None,
         drift_ignore: Vec::new(),
         versions: folder.versions,
         baseline: None,

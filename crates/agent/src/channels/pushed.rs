@@ -188,6 +188,7 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
     }
     Ok(Channel {
         earlier,
+        trial_adds_after: listing.trial_adds_after,
         layout,
         setup: setup.clone(),
         bootstrap: options.bootstrap.as_ref().map(|one| parse_one(Kind::Seed, one)).transpose()?,

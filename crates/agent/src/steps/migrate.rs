@@ -121,8 +121,7 @@ async fn apply_versions(
     }
     let mut runner = runner(context, session, channel, files.clone()).await?;
     begin(&mut runner, &ledger, channel).await?;
-    // In a trial, `earlier` has the number of versions that were pushed before. A first push has no such entry.
-    let kept = channel.earlier.keys().next().map(|kept| *kept as usize).filter(|_| review.is_some());
+    let kept = channel.trial_adds_after.map(|kept| kept as usize).filter(|_| review.is_some());
     for (done, file) in (1..).zip(&pending) {
         runner.defers_flush = done < pending.len();
         let index = channel.versions.iter().position(|version| std::ptr::eq(version, file.migration));

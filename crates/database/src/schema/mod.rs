@@ -41,6 +41,8 @@ pub struct Channel {
     /// Older sets of repeatable files and seeds, for databases at earlier versions. The key is the highest version
     /// that uses the set.
     pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
+    /// In the copy for a push's trial: the last version that was pushed before, if the push adds later ones.
+    pub trial_adds_after: Option<u32>,
     /// Runs in a new database before everything else.
     pub bootstrap: Option<Migration>,
     /// Name patterns for the objects that drift checks ignore.

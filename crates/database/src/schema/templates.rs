@@ -72,6 +72,7 @@ fn channel(versions: Vec<Migration>, dumps: BTreeMap<usize, Migration>) -> Chann
         start_callbacks: Vec::new(),
         bootstrap: None,
         earlier: BTreeMap::new(),
+        trial_adds_after: None,
         drift_ignore: Vec::new(),
         baseline: None,
         versions,

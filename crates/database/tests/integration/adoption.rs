@@ -330,6 +330,7 @@ fn channel(case: &Case) -> Channel {
         repeatables: Vec::new(),
         seeds: Vec::new(),
         earlier: BTreeMap::new(),
+        trial_adds_after: None,
         bootstrap: None,
         drift_ignore: Vec::new(),
         templates: None,

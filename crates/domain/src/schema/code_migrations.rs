@@ -95,6 +95,7 @@ pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> 
         settings: Default::default(),
         new_tenant_limit: None,
         earlier_files: Vec::new(),
+        trial_adds_after: None,
     };
     state.schemas.insert(name.clone(), Arc::new(channel));
     Ok(())

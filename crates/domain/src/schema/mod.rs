@@ -82,6 +82,9 @@ pub struct Channel {
     /// The repeatable files and seeds of older versions, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_files: Vec<earlier_versions::EarlierFiles>,
+    /// In the copy for a push's trial: the last version that was pushed before, if the push adds later ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial_adds_after: Option<u32>,
 }
 
 /// A version, a repeatable migration or a seed.

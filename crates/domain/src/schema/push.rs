@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::earlier_versions::EarlierFiles;
 use super::settings::Settings;
 use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
@@ -126,14 +125,12 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
 pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
     let mut after = state.clone();
     let (_, pushed) = push(&mut after, at, "", order)?;
-    // This entry tells the agent which versions the push adds. Its files never run, because the scratch tenant gets
-    // the newest version.
-    let kept = EarlierFiles { version: pushed.kept, repeatables: Vec::new(), seeds: Vec::new() };
     let extends = state.cluster.version >= RELEASE_0_5 && pushed.kept > 0 && pushed.added > 0;
     let copy = Channel {
         current: None,
         new_tenant_limit: None,
-        earlier_files: if extends { vec![kept] } else { Vec::new() },
+        earlier_files: Vec::new(),
+        trial_adds_after: extends.then_some(pushed.kept),
         ..versions::pushed(&after, &order.channel)?.clone()
     };
     state.schemas.insert(name.clone(), Arc::new(copy));
@@ -169,6 +166,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         settings: Settings::default(),
         new_tenant_limit: None,
         earlier_files: Vec::new(),
+        trial_adds_after: None,
     };
     let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let can_amend = state.cluster.version >= RELEASE_0_2;
@@ -221,6 +219,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
         earlier_files: before.earlier_files.clone(),
+        trial_adds_after: None,
         // The limit withholds the versions above it from new tenants. Clear it if this push replaces all of them.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };

@@ -254,7 +254,8 @@ pub(super) fn undo(state: &mut State, at: Stamp, actor: &str, order: Undo) -> Re
     restore.start(state, at, actor, order.operation, order.tenant, order.turn)
 }
 
-fn last_kept<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a KeptDatabase, Refusal> {
+/// The database that an undo would bring back.
+pub fn last_kept<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a KeptDatabase, Refusal> {
     let last = state.backups.get(&tenant.id).and_then(|c| c.kept.last());
     // A database that a move left behind cannot be swapped in: it has lost its owner and its grants.
     last.filter(|kept| Some(kept.replaced) > window::arrival(state, &tenant.id))

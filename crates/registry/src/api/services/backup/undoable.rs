@@ -1,18 +1,13 @@
 //! Finds the restores that can still be undone. A move ends that, because the replaced database stays on the source.
 
+use reeve_domain::backup::restore::last_kept;
 use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_domain::{State, Tenant, TenantId};
 
-/// The tenants among these for which `reeve restore undo` has a database to bring back. A database that a move left
-/// behind does not count: it is on another group, or was replaced no later than the tenant's arrival.
+/// The tenants among these for which `reeve restore undo` has a database to bring back.
 pub(crate) fn tenants<'a>(state: &'a State, ids: &[TenantId]) -> Vec<&'a Tenant> {
-    let find = |id: &TenantId| {
-        let (tenant, catalog) = (state.tenant(id).ok()?, state.backups.get(id)?);
-        let (kept, arrival) = (catalog.kept.last()?, catalog.departures.last().map(|left| left.at));
-        let is_here = kept.group == tenant.placement.group && Some(kept.replaced) > arrival;
-        (is_here && !kept.dropping).then_some(tenant)
-    };
-    ids.iter().filter_map(find).collect()
+    let all = ids.iter().filter_map(|id| state.tenant(id).ok());
+    all.filter(|tenant| last_kept(state, tenant).is_ok()).collect()
 }
 
 /// The consequence of moving these tenants, if any of them has a restore that can still be undone.

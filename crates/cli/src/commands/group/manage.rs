@@ -214,7 +214,9 @@ fn with_next_command(failure: Failure, group: &str) -> Failure {
             )
         }
         (Some(ErrorReason::BadField), Some("accept_data_loss")) => {
-            format!("run `reeve group switchover {group}`, or repeat this command with --accept-data-loss")
+            format!(
+                "run `reeve group switchover {group}`, or repeat this command with --accept-data-loss --confirm {group}"
+            )
         }
         (Some(ErrorReason::BadField), Some("group")) if failure.what.contains(HAS_NO_STANDBY) => {
             format!(

@@ -116,6 +116,14 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
             review_risk(&args, &change, &old, &before, session)?;
             change.send(session).await?
         }
+        Err(mut failure)
+            if failure.reason == Some(ErrorReason::ConsequencesNotAccepted)
+                && matches!(change.action, Action::Failover(_))
+                && args.confirm.is_none() =>
+        {
+            failure.fix += &format!("; --accept-data-loss also needs --confirm {group}");
+            return Err(failure);
+        }
         sent => sent?,
     };
     let is_switchover = begun.phase() == ReplicationPhase::Switchover;

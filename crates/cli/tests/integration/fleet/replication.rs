@@ -135,7 +135,7 @@ async fn pause_and_durability(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     expect(admin, "group durability vn-1 async", 0, &["async; commits wait for no standby"])?;
     ensure!(setting().await?.trim().is_empty());
     expect(admin, "group failover vn-1 --dry-run", 0, &["(needs --accept-data-loss)"])?;
-    expect(admin, "group failover vn-1", 4, &["may discard acknowledged commits"])?;
+    expect(admin, "group failover vn-1", 4, &["may discard acknowledged commits", "--confirm vn-1"])?;
     expect(admin, "group durability vn-1 available --dry-run", 0, &["available; ", "nothing was changed"])?;
     fleet.wait_replicated("vn-1").await?;
     expect(admin, "group durability vn-1 default", 0, &["strict; commits wait for 1 of"])?;

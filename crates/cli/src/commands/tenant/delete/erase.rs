@@ -138,7 +138,10 @@ impl Show for Receipt {
 
 pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure> {
     let mut erasures = session.api()?.erasures();
-    let refused = |status: tonic::Status| not_erased(status.into());
+    let refused = |status: tonic::Status| {
+        let left = left_behind(review::of(status.metadata()), false);
+        not_erased(status.into(), &left)
+    };
     let mut accepted: Accepted = REMAINS.into_iter().filter(|kind| session.accepts(*kind)).collect();
     let mut request = v1::EraseTenantRequest {
         request_id: session.request_id(),
@@ -179,7 +182,7 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
             ),
         };
         request.confirm = confirmed(args.confirm, &confirmation, args.trial)?;
-        session.check_consequences(&left, false).map_err(not_erased)?;
+        session.check_consequences(&left, false).map_err(|failure| not_erased(failure, &left))?;
         left.iter().for_each(|one| accepted.insert(one.kind));
         request.tenant = receipt.tenant_id;
         erase_copies(session, &copies).await?;
@@ -206,10 +209,11 @@ fn left_behind(review: v1::Review, with_copies: bool) -> Vec<Consequence> {
     known.filter(|one| !with_copies || one.kind != Kind::CopiesRemain).collect()
 }
 
-fn not_erased(failure: Failure) -> Failure {
+fn not_erased(failure: Failure, left: &[Consequence]) -> Failure {
+    let has_copies = left.iter().any(|one| one.kind == Kind::CopiesRemain);
     let failure = failure.doing(NOT_ERASED);
     match failure.reason {
-        Some(ErrorReason::ConsequencesNotAccepted) => failure.fix(
+        Some(ErrorReason::ConsequencesNotAccepted) if has_copies => failure.fix(
             "--with-copies erases the copies that have not gone live, and --keep-copies accepts whatever is left",
         ),
         _ => failure,

@@ -16,7 +16,7 @@ pub(super) fn lost_by_moving(state: &State, ids: &[TenantId]) -> Option<Conseque
     (!restored.is_empty()).then(|| {
         Kind::BackupLoss.because(format!(
             "{}: the last restore could no longer be undone, and the database that it replaced may hold rows that no \
-             backup has; if you do not need that database, run `reeve restore discard` first",
+             backup has; if you do not need that database, run `reeve restore discard TENANT --confirm TENANT` first",
             some_names(restored.iter().map(|tenant| tenant.slug.as_str()))
         ))
     })

@@ -40,7 +40,8 @@ struct DryRunResult<T> {
 impl<T: Serialize> Show for DryRunResult<T> {
     fn page(&self) -> Page {
         let message = format!("{}; nothing was changed", self.would);
-        let page = Page::from(message).and(self.page.clone());
+        // A state such as `running` or `revoked` would read as if the change had been made.
+        let page = Page::from(message).and(self.page.clone().without("state"));
         match &self.review {
             Some(review) => page.and(Page::sentences(review.text())),
             None => page,

@@ -199,6 +199,16 @@ impl Page {
         self
     }
 
+    /// Removes the pairs that have this name.
+    pub fn without(mut self, name: &str) -> Page {
+        for part in &mut self.0 {
+            if let Body::Pairs(pairs) = &mut part.body {
+                pairs.retain(|(known, _)| known != name);
+            }
+        }
+        self
+    }
+
     /// Edits the cells of tables and the values of pairs. Values under the heading "principal" are left unchanged,
     /// because users copy those ids into commands.
     pub fn edit_values(&mut self, edit: impl Fn(&mut String)) {

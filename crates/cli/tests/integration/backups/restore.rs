@@ -74,6 +74,7 @@ pub async fn makes_a_copy(app: &Hospitals<'_>) -> Result<()> {
     let names_itself = "SELECT roles = ARRAY[current_database()] FROM pg_policies WHERE policyname = 'own'";
     app.expect_sql("hue-copy", names_itself, "t").await?;
     app.expect("isolation scan hue hue-copy", 0, &[])?;
+    app.expect("tenant ls", 0, &["active (copy)"])?;
     for (selection, has_copy) in [("--channel app", false), ("--all", false), ("--tenant hue-copy", true)] {
         let ran = app.admin.command(&format!("query {selection} --csv")).arg("SELECT 1").output()?;
         let rows = String::from_utf8_lossy(&ran.stdout);

@@ -31,6 +31,9 @@ pub struct Tenant {
     /// Whether the primary of the tenant's group has stopped sending heartbeats. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub group_silent: bool,
+    /// Whether the tenant is a copy that has not gone live. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copy: bool,
     pub database: String,
     /// Omitted unless the database was adopted, and has not moved since.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,6 +96,7 @@ impl From<v1::Tenant> for Tenant {
             claims: tenant.claims.into_iter().map(Claim::from).collect(),
             group: placement.group,
             group_silent: tenant.group_silent,
+            is_copy: tenant.is_copy,
             database: placement.database,
             adoption: tenant.adoption.map(Adoption::from),
             locale: tenant.locale,
@@ -127,6 +131,11 @@ impl Tenant {
             true => "active, health unknown".to_owned(),
             false => self.state.clone(),
         }
+    }
+
+    /// Adds a mark to the state of a copy, for lists.
+    fn marked(&self, state: String) -> String {
+        if self.is_copy { format!("{state} (copy)") } else { state }
     }
 
     fn version(&self) -> String {
@@ -206,7 +215,7 @@ impl Show for Tenants {
             vec![
                 tenant.slug.clone(),
                 tenant.id.clone(),
-                tenant.state_text(),
+                tenant.marked(tenant.state_text()),
                 tenant.home_region.clone(),
                 tenant.group.clone(),
                 tenant.version(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use reeve_domain::group::external::handover;
 use reeve_domain::group::replication::{
     AUTOMATIC, Cause, Decision, Durability, Observation, Phase, Promotion, Replication, Role, failover, plan,
+    unlogged,
 };
 use reeve_domain::group::{Group, Member};
 use reeve_domain::values::Name;
@@ -72,6 +73,7 @@ pub fn status(
         lease_in_force_ms: replication.lease.in_force_ms,
         external: false,
         reverted: false,
+        has_unlogged: unlogged::exists(group, &view.seen),
     }
 }
 

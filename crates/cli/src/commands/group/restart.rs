@@ -38,7 +38,15 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     let order = if statuses.any(|status| status.lowers_limits) {
         ": the primary first, because a limit is being lowered, then the standbys one at a time"
     } else if is_rolling {
-        ": the standbys one at a time, then the primary"
+        match status::replication_now(session, &group).await.ok().and_then(|status| status.has_unlogged) {
+            Some(true) => {
+                ": the standbys one at a time, then the primary in place, which keeps its unlogged tables"
+            }
+            Some(false) => ": the standbys one at a time, then the primary after a switchover",
+            None => {
+                ": the standbys one at a time, then the primary after a switchover, unless it has unlogged tables"
+            }
+        }
     } else {
         ""
     };

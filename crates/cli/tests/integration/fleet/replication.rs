@@ -200,6 +200,7 @@ async fn unlogged_rows(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     }
     let (count, started) = ("SELECT count(*) FROM public.intake", "SELECT pg_postmaster_start_time()");
     let before = sql(started).await?;
+    expect(admin, "group restart vn-1 --dry-run", 0, &["the primary in place"])?;
     expect(admin, "group restart vn-1", 0, &[])?;
     ensure!(sql(started).await? != before && sql(count).await?.trim() == "100");
 

@@ -34,7 +34,12 @@ fn recent(report: &Report) -> Option<&Scan> {
 /// Whether the primary is known to have no unlogged relation. An empty table counts, because it could get rows before
 /// an automatic switchover ends.
 pub fn is_absent(group: &Group, seen: &Observation) -> bool {
-    seen.reports.get(&group.primary).and_then(recent).is_some_and(|scan| !scan.exists)
+    exists(group, seen) == Some(false)
+}
+
+/// Whether the primary has any unlogged relation. `None` if that is not known.
+pub fn exists(group: &Group, seen: &Observation) -> Option<bool> {
+    seen.reports.get(&group.primary).and_then(recent).map(|scan| scan.exists)
 }
 
 /// The primary's report, if an operator who replaces that primary must decide about its unlogged rows. A primary that is

@@ -44,6 +44,17 @@ export interface NewTenant extends ChangeOptions {
   locale?: string;
 }
 
+export interface DeleteOptions extends ChangeOptions {
+  /** The tenant's slug. */
+  confirm: string;
+  /** Takes no final backup. Needed if none of the tenant's regions has a backup store. */
+  noBackup?: boolean;
+  /** Deletes the tenant although a change stream has not sent all its changes. */
+  acceptDataLoss?: boolean;
+  /** Also drops the databases that restores have replaced. */
+  acceptBackupLoss?: boolean;
+}
+
 export interface TenantInfo {
   id: string;
   slug: string;
@@ -113,14 +124,15 @@ export class Management {
     return infoOf(await this.call("TenantService/ResumeTenant", { requestId, tenant }));
   }
 
-  /**
-   * Drops the tenant's database after a final backup. `confirm` is its slug. `noBackup` takes no final backup, and is
-   * needed if none of the tenant's regions has a backup store.
-   */
-  async deleteTenant(tenant: string, options: ChangeOptions & { confirm: string; noBackup?: boolean }): Promise<void> {
+  /** Drops the tenant's database after a final backup. */
+  async deleteTenant(tenant: string, options: DeleteOptions): Promise<void> {
     const { confirm, noBackup = false, requestId = randomUUID() } = options;
     const request = { requestId, tenant, confirm, skipBackup: noBackup };
-    await this.finished((await this.call("TenantService/DeleteTenant", request)).operation);
+    const accept: string[] = [];
+    if (options.acceptDataLoss) accept.push("data_loss");
+    if (options.acceptBackupLoss) accept.push("backup_loss");
+    const { operation } = await this.session.call("TenantService/DeleteTenant", request, now() + CALL_MS, accept);
+    await this.finished(operation);
   }
 
   close(): Promise<void> {

@@ -42,8 +42,13 @@ export class Session {
     return this.opening;
   }
 
-  async call<Name extends keyof Calls>(name: Name, request: Calls[Name][0], deadline: number): Promise<Calls[Name][1]> {
-    return (await this.channel()).call(name, request, deadline);
+  async call<Name extends keyof Calls>(
+    name: Name,
+    request: Calls[Name][0],
+    deadline: number,
+    accept?: readonly string[],
+  ): Promise<Calls[Name][1]> {
+    return (await this.channel()).call(name, request, deadline, accept);
   }
 
   async close(): Promise<void> {

@@ -1,7 +1,7 @@
 // Calls whichever registry node answers.
 import { isIP } from "node:net";
 import type { PeerCertificate } from "node:tls";
-import { Client, type ClientReadableStream, credentials, type ServiceError, status } from "@grpc/grpc-js";
+import { Client, type ClientReadableStream, credentials, Metadata, type ServiceError, status } from "@grpc/grpc-js";
 import { type Address, formatAddress } from "../config";
 import { ReeveError, RegistryError } from "../errors";
 import { jittered, now, sleep } from "../time";
@@ -60,8 +60,16 @@ export class Channel {
     for (const client of old) client.close();
   }
 
-  /** Tries the nodes in turn until the deadline. Every call here is safe to repeat: changes carry a request id. */
-  async call<Name extends keyof Calls>(name: Name, request: Calls[Name][0], deadline: number): Promise<Calls[Name][1]> {
+  /**
+   * Tries the nodes in turn until the deadline. Every call here is safe to repeat: changes carry a request id.
+   * `accept` has the kinds of consequences that the caller accepts.
+   */
+  async call<Name extends keyof Calls>(
+    name: Name,
+    request: Calls[Name][0],
+    deadline: number,
+    accept: readonly string[] = [],
+  ): Promise<Calls[Name][1]> {
     for (let round = 0; ; round++) {
       const problems: string[] = [];
       const first = this.preferred;
@@ -69,7 +77,8 @@ export class Channel {
         const node = (first + step) % this.nodes.length;
         const client = this.client(node);
         try {
-          return await unary(client, name, request, Math.min(FIRST_ATTEMPT_MS * 2 ** round, deadline - now()));
+          const ms = Math.min(FIRST_ATTEMPT_MS * 2 ** round, deadline - now());
+          return await unary(client, name, request, ms, accept);
         } catch (error) {
           const refusal = refusalOf(error);
           if (refusal) throw refusal;
@@ -135,13 +144,16 @@ function unary<Name extends keyof Calls>(
   name: Name,
   request: object,
   ms: number,
+  accept: readonly string[],
 ): Promise<Calls[Name][1]> {
   const { path, requestSerialize, responseDeserialize } = method(name);
   return new Promise((resolve, reject) => {
     const options = { deadline: Date.now() + Math.max(ms, 1) };
-    client.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, options, (error, response) => {
+    const metadata = new Metadata();
+    if (accept.length > 0) metadata.set("reeve-accept", accept.join(","));
+    client.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, metadata, options, (error, reply) => {
       if (error) reject(error);
-      else resolve(response as Calls[Name][1]);
+      else resolve(reply as Calls[Name][1]);
     });
   });
 }

@@ -33,13 +33,13 @@ impl fmt::Display for Mismatch {
 }
 
 /// One row of [`query`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The tool's identifier for the migration, such as its version number or name.
     pub key: String,
     /// `applied`, `failed`, `undone`, `deleted`, `baseline` (everything up to the key) or `repeatable`.
     pub state: String,
-    /// Empty for tools whose checksum is not needed to identify a migration.
+    /// Empty if the tool records no checksum of the file alone.
     pub checksum: String,
     /// The migration's description. Empty if the tool does not record a description.
     pub title: String,
@@ -55,7 +55,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         Layout::Prisma => (
             "migration_name",
             "CASE WHEN finished_at IS NULL THEN 'failed' ELSE 'applied' END",
-            "''",
+            "checksum",
             "WHERE rolled_back_at IS NULL ORDER BY finished_at IS NULL, started_at",
         ),
         Layout::Flyway => (
@@ -145,7 +145,7 @@ pub fn versions(
 
 /// Replaces each row's key with the name of the matching file. Drizzle's rows hold no name, only a time and a hash. A
 /// match on either value is enough, because a Git rebase can change a file's time, and an edit changes its hash.
-fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
+pub(crate) fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
     let describe =
         |file: &'a Migration| (&file.name, history::key(Layout::Drizzle, file), history::drizzle_hash(file));
     let files: Vec<_> = files.map(describe).collect();
@@ -409,7 +409,7 @@ impl Reader<'_> {
     }
 }
 
-fn number(key: &str) -> Version {
+pub(crate) fn number(key: &str) -> Version {
     Version::new(key.split(['.', '_']))
 }
 
@@ -421,7 +421,7 @@ fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
 }
 
 /// Lists keys for an error message. The keys are untrusted input, so they are escaped and shortened.
-fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
+pub(crate) fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     let mut keys = keys.into_iter();
     let shown = keys.by_ref().take(NAMED_MAX);
     let shown: Vec<String> = shown.map(|key| clip(&key.escape_debug().to_string(), KEY_CHARS_MAX)).collect();

@@ -187,17 +187,19 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
 /// rollback. Returns `None` for a layout without a history table.
 pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>) -> Option<String> {
     let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
-    let name = &migration.name;
+    let (name, table) = (&migration.name, setup.history_table()?);
     let condition = match setup.layout {
         Layout::Prisma => format!("migration_name = {}", literal(name)),
         Layout::Flyway => format!("version = {}", literal(&flyway::Name::parse(name)?.version)),
         Layout::Sqlx => format!("version = {}", number_and_title(name)?.0),
         Layout::Dbmate => format!("version = '{}'", leading_digits(name)),
         Layout::Goose => format!("version_id = {}", number_and_title(name)?.0),
+        // The file's time or its text may have changed since it ran.
         Layout::Drizzle => format!(
-            "created_at = {} AND hash = '{}'",
-            key(Layout::Drizzle, migration)?,
-            drizzle_hash(migration)
+            "(created_at, hash) = (SELECT created_at, hash FROM {table} WHERE created_at = {time} OR hash = '{hash}' \
+             ORDER BY created_at = {time} DESC, hash = '{hash}' DESC LIMIT 1)",
+            time = key(Layout::Drizzle, migration)?,
+            hash = drizzle_hash(migration),
         ),
         Layout::Diesel | Layout::Supabase | Layout::Atlas => {
             format!("version = {}", literal(&key(setup.layout, migration)?))
@@ -213,7 +215,6 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
         },
         Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
-    let table = setup.history_table()?;
     Some(format!("DELETE FROM {table} WHERE {condition}"))
 }
 
@@ -258,6 +259,6 @@ pub fn drizzle_hash(migration: &Migration) -> String {
     hex::encode(Sha256::digest(migration.file.as_written()))
 }
 
-fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

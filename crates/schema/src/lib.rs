@@ -9,6 +9,7 @@ pub mod applied;
 mod atlas;
 pub mod callbacks;
 pub mod chunks;
+pub mod comparison;
 mod data_loss;
 mod error;
 mod file;
@@ -26,6 +27,8 @@ mod sections;
 mod setup;
 mod sql;
 pub mod squash;
+pub mod tool_lock;
+pub mod unfinished;
 mod version_number;
 
 pub use error::Error;

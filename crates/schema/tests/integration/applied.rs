@@ -2,7 +2,7 @@
 
 use reeve_schema::applied::{self, Mismatch, Row};
 use reeve_schema::squash::{self, Baseline, Stored};
-use reeve_schema::{Folder, Kind, Layout, Migration, history};
+use reeve_schema::{Folder, Kind, Layout, Migration, comparison, history};
 
 use crate::{Files, assert_refused, file, names, read};
 
@@ -205,4 +205,42 @@ fn numbered_files_run_after_a_dump() {
     assert!(folder.layout == Layout::Dump && folder.versions[1].has_down);
     assert_eq!(names(&read_as_dump(&["1_all.sql", "2_a.sql"]).unwrap().versions), ["1_all", "2_a"]);
     assert_refused(read_as_dump(&["a.sql", "b.sql"]), "one file without a number");
+}
+
+#[test]
+fn a_history_is_compared_with_the_ledger() {
+    use Layout::*;
+    let (numbered, flyway) = ("1_a 2_b 3_c", "V1__a V2__b V3__c");
+    // Each case has the layout, the channel's versions, those in the ledger, the history rows and the differences.
+    let cases: [(Layout, &str, &[u32], &str, &str); 19] = [
+        (Prisma, "a b c", &[1], "a b unpushed", "{2: Found}"),
+        (Prisma, "a b c", &[1], "a b:failed", "{2: Failed}"),
+        (Prisma, "a b c", &[1], "a x:failed", "{} x"),
+        (Prisma, "a b c", &[1, 2, 3], "a c", "{2: Unlisted}"),
+        (Prisma, "a b c", &[1, 2, 3], "a", "{2: RolledBack, 3: RolledBack}"),
+        (Sqlx, "1_a 3_c 2_b", &[1, 2, 3], "1 2", "{2: RolledBack}"),
+        (Sqlx, numbered, &[1], "1:applied:00 2:applied:00", "{2: OtherFile}"),
+        (Supabase, numbered, &[1], "1 2:applied::fix", "{2: OtherFile}"),
+        (Goose, numbered, &[1, 2], "1 2 2:undone 3 3:undone", "{2: RolledBack}"),
+        (GolangMigrate, numbered, &[1], "3:baseline", "{2: Found, 3: Found} keeps 1"),
+        (GolangMigrate, numbered, &[1], "3:failed", "{2: Found, 3: Failed} keeps 1"),
+        (GolangMigrate, numbered, &[1, 3], "3:baseline", "{}"),
+        (GolangMigrate, numbered, &[1, 2, 3], "2:baseline", "{3: RolledBack}"),
+        (GolangMigrate, numbered, &[1, 2, 3], "4:baseline", "{} keeps 3"),
+        (Flyway, flyway, &[1], "1:baseline 02.0", "{2: Found}"),
+        (Flyway, flyway, &[1], "2.5:baseline:::B2.5__all.sql", "{}"),
+        (Flyway, flyway, &[1, 2], "1:deleted 2", "{}"),
+        (Atlas, numbered, &[1, 2], "2:baseline 3", "{3: Found}"),
+        (Hasura, numbered, &[1, 2], "1", "{} keeps 1"),
+    ];
+    for (layout, channel, ledger, history, expected) in cases {
+        let versions: Vec<Migration> =
+            channel.split(' ').map(|name| migration(layout, Kind::Version, name)).collect();
+        let ledger = std::collections::BTreeSet::from_iter(ledger.iter().copied());
+        let found = comparison::compare(layout, None, &rows(history), &versions, None, &ledger);
+        let mut words = vec![format!("{:?}", found.differences)];
+        words.extend(found.other_failure);
+        words.extend(found.irreversible.iter().map(|number| format!("keeps {number}")));
+        assert_eq!(words.join(" "), expected, "{layout}: {history}");
+    }
 }

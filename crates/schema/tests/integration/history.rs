@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_schema::{Kind, Layout, Migration, history};
+use reeve_schema::{Kind, Layout, Migration, Setup, history, tool_lock};
 
 use crate::{file, read};
 
@@ -76,4 +76,22 @@ fn seeds_and_plain_files_are_not_recorded() {
         assert_eq!(history::record(&layout.into(), &migration, TOOK), None);
     }
     assert_eq!(history::create_table(&Layout::Dump.into()), None);
+}
+
+#[test]
+fn the_lock_keys_are_those_that_the_tools_compute() {
+    let cases: [(Layout, &[i64]); 6] = [
+        (Layout::Prisma, &[72_707_369]),
+        (Layout::Flyway, &[77_433_833_903_597]),
+        (Layout::Sqlx, &[129_459_944_854_201_112]),
+        (Layout::GolangMigrate, &[225_862_557, 1_882_341_449]),
+        (Layout::Atlas, &[2_686_470_616]),
+        (Layout::Drizzle, &[]),
+    ];
+    for (layout, expected) in cases {
+        assert_eq!(Vec::from_iter(tool_lock::keys(&layout.into(), "clinic")), expected, "{layout}");
+    }
+    let mut setup = Setup::from(Layout::Flyway);
+    setup.histories.insert("audit".to_owned());
+    assert_eq!(tool_lock::keys(&setup, "clinic").len(), 2, "each history has its own lock");
 }

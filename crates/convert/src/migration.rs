@@ -21,7 +21,7 @@ const RETRY_FOR_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// choice is sent only with the step's first attempt, so that a retry does not repeat the repair.
 pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate) -> v1::ChangeSchema {
     let is_first = operation.open_step().is_some_and(|(step, _)| step.attempt == 1);
-    let action = match task.repair.filter(|_| is_first) {
+    let action = |repair: Option<Repair>| match repair {
         None => v1::HalfAppliedAction::Unspecified,
         Some(Repair::Retry) => v1::HalfAppliedAction::Retry,
         Some(Repair::MarkApplied) => v1::HalfAppliedAction::MarkApplied,
@@ -33,7 +33,8 @@ pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate
         down: task.is_down(),
         lock_timeout: Some(time::duration(Duration::from_millis(task.locks.timeout_ms))),
         retry_for: Some(time::duration(Duration::from_millis(task.locks.retry_for_ms))),
-        half_applied_action: action.into(),
+        half_applied_action: action(task.repair.filter(|_| is_first)).into(),
+        mark: action(task.mark).into(),
         continues: state
             .tenants
             .get(&operation.tenant)

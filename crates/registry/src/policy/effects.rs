@@ -313,7 +313,9 @@ impl Effects {
             && let Ok(target) = order.target(state, tenant)
         {
             self.implied.extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
-            self.drop_data(data_loss::of_tenant(state, tenant, target, order.accept_data_loss));
+            if order.mark(state).is_none() {
+                self.drop_data(data_loss::of_tenant(state, tenant, target, order.accept_data_loss));
+            }
             self.channel = Some(tenant.schema.channel.clone());
         }
     }

@@ -174,8 +174,9 @@ pub(super) const CODES: &[Row] = &[
     (
         "LOCK_TIMEOUT",
         "A migration did not get its locks within `--retry-for`, because other transactions held them. \
-         The message names the oldest transaction in the database.",
-        "End that transaction or wait for it, then migrate the tenant or resume the rollout.",
+         The message names the oldest transaction in the database, or the process that holds your migration tool's \
+         lock.",
+        "End it or wait for it, then migrate the tenant or resume the rollout.",
     ),
     (
         "DATA_LOSS",
@@ -282,9 +283,11 @@ pub(super) const CODES: &[Row] = &[
     (
         "SCHEMA_UNKNOWN",
         "The imported database has no migration history, or its history includes a migration that failed or \
-         is missing from the channel.",
-        "Push the database's migrations, or resolve the failed migration with your migration tool. If the database's \
-         schema exactly matches one version of the channel, name that version with `--schema-version`.",
+         is missing from the channel. Or a tenant's history has a migration that failed, that was rolled back, or \
+         that has another text.",
+        "Push the database's migrations, or resolve the failed migration with your migration tool. If an imported \
+         database's schema exactly matches one version of the channel, name that version with `--schema-version`. For \
+         a tenant, the message names the command that records what you find.",
     ),
     (
         "DATA_DIR",

@@ -19,7 +19,7 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Migrate a tenant to another schema version while it stays in use
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n\nMigrating to an earlier version runs down scripts. The command first lists those scripts and the objects that they drop, and on a terminal it asks you to confirm. A script needs --accept-data-loss for that, and for a file that drops values. To migrate every tenant of a channel, use `reeve rollout start`."
+    after_help = "Examples:\n  reeve tenant migrate cho-ray\n  reeve tenant migrate cho-ray --to 20240611_add_orders --dry-run\n  reeve tenant migrate cho-ray --to V4\n  reeve tenant migrate cho-ray --retry\n  reeve tenant migrate cho-ray --mark-applied --to V5\n\nMigrating to an earlier version runs down scripts. The command first lists those scripts and the objects that they drop, and on a terminal it asks you to confirm. A script needs --accept-data-loss for that, and for a file that drops values. To migrate every tenant of a channel, use `reeve rollout start`."
 )]
 pub struct Migrate {
     /// The tenant's id or slug
@@ -33,10 +33,10 @@ pub struct Migrate {
     /// Resume a half-applied file at the statement that failed
     #[arg(long, group = "repair")]
     retry: bool,
-    /// Record a half-applied file as applied, after you finished it by hand
+    /// Record a file that you applied by hand: the half-applied one, or else the next one, which --to must name
     #[arg(long, group = "repair")]
     mark_applied: bool,
-    /// Forget a half-applied file, after you undid it by hand
+    /// Forget files that you undid by hand: the half-applied one, or else those after the version that --to names
     #[arg(long, group = "repair")]
     mark_undone: bool,
     /// Like --accept-data-loss, but only for migrating to an earlier version
@@ -110,7 +110,9 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         let planned = send(session, trial, false, &not_migrated).await?;
         let (from, to) = (planned.from_version, planned.to_version);
         accepts = args.yes && to < from;
-        scripts = way_back::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
+        if !planned.marks_only {
+            scripts = way_back::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
+        }
         if !scripts.is_empty() && !args.trial.dry_run {
             let heading = format!("{slug} goes back from {} to {}", versions.label(from), versions.label(to));
             way_back::list(session, &versions, &heading, &scripts);
@@ -118,6 +120,14 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
     }
     let response = send(session, request, accepts, &not_migrated).await?;
     let (from, to) = (response.from_version, response.to_version);
+    if args.trial.dry_run && response.marks_only {
+        let would = format!("{slug} would be recorded as being at version {}", versions.label(to));
+        return args.trial.print(
+            session,
+            would,
+            Plan { from_version: from, to_version: to, files: Vec::new() },
+        );
+    }
     if args.trial.dry_run {
         let would = match from == to {
             true => format!("{slug} would stay at version {}", versions.label(to)),

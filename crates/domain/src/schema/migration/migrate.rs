@@ -6,7 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HalfApplied, clip, data_loss, new_versions, rollout, versions};
+use super::{HalfApplied, clip, data_loss, mark, new_versions, rollout, versions};
+use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, Status};
@@ -42,7 +43,7 @@ impl Default for LockLimits {
     }
 }
 
-/// An operator's decision on how to handle a half-applied file.
+/// An operator's decision on how to handle a half-applied file, or a version that was applied or undone by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Repair {
     Retry,
@@ -104,6 +105,9 @@ pub struct Migrate {
     pub is_complete: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_data_loss: bool,
+    /// If set, no file runs, and `target` is only recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Repair>,
 }
 
 /// The state of the database after one attempt.
@@ -122,8 +126,10 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
     let tenant = state.tenant(&order.tenant)?;
     code_migrations::refuse_exec(state, &tenant.schema.channel)?;
     let (applied, target) = (tenant.schema.applied, order.target(state, tenant)?);
+    let mark = order.mark(state);
     let migrate = Migrate {
-        repair: order.repair,
+        repair: order.repair.filter(|_| mark.is_none()),
+        mark,
         accept_data_loss: order.accept_data_loss,
         ..Migrate::new(applied, target, order.locks)
     };
@@ -170,6 +176,7 @@ impl Migrate {
             repeatables: None,
             is_complete: false,
             accept_data_loss: false,
+            mark: None,
         }
     }
 
@@ -211,11 +218,17 @@ impl Workflow for Migrate {
                 return refuse("between two versions".to_owned(), half_applied_advice(tenant, half));
             }
             (None, Some(_)) => {
-                let next =
+                let mut next =
                     format!("no file is half-applied; run `reeve tenant migrate {slug}` without that flag");
+                if state.cluster.version >= RELEASE_0_5 && self.repair != Some(Repair::Retry) {
+                    next += ", or add --to with the version that you took it to by hand";
+                }
                 return refuse(format!("at version {}", label(applied)), next);
             }
             _ => {}
+        }
+        if self.mark.is_some() {
+            return mark::check(state, tenant, self);
         }
         let pinned = tenant.schema.target;
         if pinned != 0 && self.target != pinned && self.target != applied {
@@ -254,7 +267,10 @@ impl Workflow for Migrate {
         // The tenant may have applied later versions out of order. If the file that just ran filled the gap before
         // those versions, the tenant's version jumps ahead to include them. It may then be above the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
-        if has_jumped {
+        // The team's own tool may also have taken the database past the target.
+        let is_overtaken =
+            state.cluster.version >= RELEASE_0_5 && changed.version > before && !self.is_down();
+        if has_jumped || is_overtaken {
             self.target = self.target.max(changed.version);
         }
         state.set_schema(id, at, changed.version, &changed.checksum)?;
@@ -266,7 +282,8 @@ impl Workflow for Migrate {
         self.is_complete = changed.is_complete;
 
         let schema = state.migrations.edit(id);
-        schema.repeatables = if self.is_complete && !self.is_down() { self.repeatables } else { repeatables };
+        let has_run_repeatables = self.is_complete && !self.is_down() && self.mark.is_none();
+        schema.repeatables = if has_run_repeatables { self.repeatables } else { repeatables };
         schema.half_applied = changed
             .half_applied
             .filter(|half| half.version > 0)

@@ -7,6 +7,7 @@ pub mod build_template;
 pub mod change_channel;
 pub mod data_loss;
 pub mod drift;
+pub mod mark;
 pub mod migrate;
 pub(crate) mod new_versions;
 pub mod plan;

@@ -9,6 +9,7 @@ pub mod fixture;
 pub mod golden;
 pub mod histories;
 mod indexes;
+mod marks;
 mod new_tenants;
 mod pauses;
 mod rollouts;

@@ -62,6 +62,7 @@ impl MigrationService for MigrationHandler {
             operation: found.map(|operation| liveness.operation(&operation)),
             from_version,
             to_version,
+            marks_only: task.is_some_and(|task| task.mark.is_some()),
         }))
     }
 

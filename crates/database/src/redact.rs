@@ -33,7 +33,7 @@ pub const SHARED_NAMES: &str = "SELECT rolname::text FROM pg_roles UNION SELECT 
 /// added to the allowlist. If one of those words happened to equal the value, the value would be shown.
 const DATA_EXCEPTION: &str = "22";
 
-/// The names of the objects in the session's database. The query is not prepared, because `DISCARD ALL` would
+/// The names of the objects in the session's database. The query is not prepared, because `DEALLOCATE ALL` would
 /// invalidate a prepared statement.
 pub async fn catalog_names(session: &mut PgConnection) -> sqlx::Result<Vec<String>> {
     let rows = sqlx::raw_sql(NAMES).fetch_all(session).await?;

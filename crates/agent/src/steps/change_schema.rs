@@ -2,19 +2,23 @@
 //!
 //! The ledger, a table inside the database, records which migration files have been applied. A file's changes and its
 //! ledger entry are committed together. So an attempt can be repeated after any crash, even on another primary.
+//!
+//! The team's own tool may migrate the database too. So each attempt takes the tool's lock, and reads its history.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_convert::time::{self, length};
 use reeve_database::cdc::polling;
-use reeve_database::identifiers::tenants_own;
 use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
 use reeve_database::schema::checkpoint::Checkpoint;
-use reeve_database::schema::ledger::{self, Ledger};
+use reeve_database::schema::ledger;
 use reeve_database::schema::live::{Change, LiveRunner};
 use reeve_database::schema::lock_retry::{LockLimits, LockRetry};
+use reeve_database::schema::records::{Records, mark_applied_command};
 use reeve_database::schema::runner::Runner;
+use reeve_database::schema::tool_lock::{HISTORY_CHANGED, ToolLock};
 use reeve_database::schema::{Channel, audited_tables, extensions, privileges};
 use reeve_database::{Error, adoption};
 use reeve_domain::Stamp;
@@ -28,6 +32,8 @@ use super::migrate::{channel, checksum};
 use super::{Context, migration_role};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
+/// The SQLSTATEs for a table, column, function, schema or other object that exists already.
+const DUPLICATE: [&str; 5] = ["42P07", "42701", "42723", "42P06", "42710"];
 /// How long the undo keeps trying to drop an invalid index. If the undo gives up, the next migration drops the index.
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
@@ -76,10 +82,13 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
                 extensions::Created::default(),
             ),
             tenant,
+            channel: &channel,
             locks: LockRetry::new(hosting.server(), tenant, limits, &report),
+            tool_lock: ToolLock::new(&channel.setup, &hosting.server().database(tenant)),
             protects_values: order.protect_values,
         },
         lines: Vec::new(),
+        untimed: BTreeSet::new(),
     };
     let result = if is_undo { migrator.clean_up().await } else { migrator.advance().await };
     migration_role::close(hosting, tenant, session, result).await
@@ -92,13 +101,16 @@ struct Migrator<'a> {
     live: LiveRunner<'a>,
     /// The proof lines for what this attempt has done.
     lines: Vec<String>,
+    /// The versions whose time in the ledger is not the moment before the database reached them.
+    untimed: BTreeSet<u32>,
 }
 
-impl Migrator<'_> {
+impl<'a> Migrator<'a> {
     async fn advance(&mut self) -> StepResult {
         match self.next().await {
             Ok(false) => self.report(false).await,
             Ok(true) => self.complete().await,
+            Err(error) if error.code() == HISTORY_CHANGED => self.report(false).await,
             Err(error) if error.is_permanent() => Err(self.mark_half_applied(error).await),
             // Use an error code that counts towards the step's limit of attempts. A lost connection normally does not
             // count, so a file that crashes the server would be retried for ever.
@@ -136,21 +148,27 @@ impl Migrator<'_> {
     /// Returns as soon as the version has changed. If it went on and then failed, the step would report only the
     /// error, and the registry would not learn the new version.
     async fn next(&mut self) -> Result<bool, Error> {
-        let (context, channel) = (self.context, self.channel);
-        adoption::follow_history(context.hosting.server(), self.session(), &context.tenant.id, channel)
-            .await?;
-        let ledger = Ledger::read(self.session()).await?;
-        let (applied, setup) = (ledger.versions(&channel.versions)?, &channel.setup);
-        privileges::prepare(context.hosting.server(), self.session(), &context.tenant.id, setup).await?;
-        self.catch_up(&ledger).await?;
-        let (version, target) = (applied.version(), self.order.target_version);
+        self.live.lock().await?;
+        let mut records = self.reconcile().await?;
+        if self.order.mark() != HalfAppliedAction::Unspecified {
+            return self.mark().await.map(|()| true);
+        }
+        let (version, target) = (records.applied.version(), self.order.target_version);
         if version != self.order.current_version {
             return Ok(false);
         }
+        let lines_before = self.lines.len();
         let checkpoint = self.repair().await?;
-        if self.order.half_applied_action() == HalfAppliedAction::MarkApplied && !self.lines.is_empty() {
+        if self.order.half_applied_action() == HalfAppliedAction::MarkApplied
+            && self.lines.len() > lines_before
+        {
             return Ok(false);
         }
+        if records.checkpoint.is_some() {
+            records = self.read_records().await?;
+        }
+        records.check(self.tenant_name())?;
+        let Records { ledger, applied, .. } = &records;
         if version > target && !self.order.down {
             let why = format!(
                 "the database has version {}, which is later than {}",
@@ -191,7 +209,13 @@ impl Migrator<'_> {
             false => applied.missing(target).count() == 1,
         };
         let change = change(self.channel, number, down_script.as_ref(), is_last)?;
-        self.apply(&change, checkpoint).await?;
+        if down {
+            records.check_way_back(number)?;
+        }
+        self.live.tool_lock.expect_rows(records.rows_of(change.migration));
+        if let Err(error) = self.apply(&change, checkpoint).await {
+            return Err(self.suggest_marking(error, &change));
+        }
         Ok(change.is_last && pending.is_empty())
     }
 
@@ -213,16 +237,65 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Updates the database's records of versions that the channel has renumbered, renamed or repaired.
-    async fn catch_up(&mut self, ledger: &Ledger) -> Result<(), Error> {
-        let channel = self.channel;
-        let mut sql = ledger.catch_up(self.session(), &channel.setup, &channel.versions).await?;
-        if !sql.is_empty() {
-            // These statements may create the migration tool's history table, so set the privileges again.
-            sql.push(privileges::grant_statements(&channel.setup));
-            let script = sqlx::raw_sql(tenants_own(sql.join(";\n")));
-            script.execute(self.session()).await?;
+    /// Reads the ledger and the tool's history, and lets each catch up with the other.
+    async fn reconcile(&mut self) -> Result<Records<'a>, Error> {
+        let (context, channel) = (self.context, self.channel);
+        let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+        let mut records = self.read_records().await?;
+        privileges::prepare(server, self.session(), tenant, &channel.setup).await?;
+        let (found, repeatables) = (records.found(), records.found_repeatables());
+        if !found.is_empty() || !repeatables.is_empty() {
+            // The tool may have created objects while this attempt waited for its lock.
+            adoption::catch_up(server, tenant, context.progress).await?;
+            privileges::grant(self.session(), &channel.setup).await?;
+            records.record_found(self.session(), tenant).await?;
+            records = self.read_records().await?;
         }
+        let names = found.iter().map(|number| format!("version {}", channel.label(*number)));
+        for name in names.chain(repeatables.iter().map(|file| file.name.clone())) {
+            self.lines.push(format!("found {name} applied, by the history of {}", channel.layout));
+        }
+        // The operator has not seen what going back from those versions would drop.
+        let goes_back = self.order.down || self.order.mark() == HalfAppliedAction::MarkUndone;
+        if let Some(last) = found.last().filter(|_| goes_back) {
+            let why = format!(
+                "{} has applied {} in the meantime; repeat the command to go back from there",
+                channel.layout,
+                channel.label(*last)
+            );
+            return Err(Error::permanent("SCHEMA_DRIFT", why));
+        }
+        self.untimed.extend(found.into_iter().chain(records.applied.later()));
+        match records.catch_up(self.session()).await? {
+            true => self.read_records().await,
+            false => Ok(records),
+        }
+    }
+
+    async fn read_records(&mut self) -> Result<Records<'a>, Error> {
+        let channel = self.channel;
+        Records::read(self.session(), channel).await
+    }
+
+    /// Records what an operator has applied or undone by hand, and runs no file.
+    async fn mark(&mut self) -> Result<(), Error> {
+        match self.live.recover().await? {
+            Some(left) if left.is_half_applied() => {
+                return Err(Error::permanent(HALF_APPLIED, "nothing was marked"));
+            }
+            Some(left) => self.live.forget_checkpoint(&left).await?,
+            None => {}
+        }
+        let (context, channel, target) = (self.context, self.channel, self.order.target_version);
+        let records = self.read_records().await?;
+        let (marked, verb) = match self.order.mark() == HalfAppliedAction::MarkUndone {
+            true => (records.mark_undone(self.session(), target).await?, "undone"),
+            false => (records.mark_applied(self.session(), &context.tenant.id, target).await?, "applied"),
+        };
+        self.lines.extend(
+            marked.iter().map(|number| format!("marked version {} as {verb}", channel.label(*number))),
+        );
+        self.untimed.insert(target);
         Ok(())
     }
 
@@ -241,7 +314,7 @@ impl Migrator<'_> {
                 self.lines.push(format!("marked {path} as applied"));
             }
             HalfAppliedAction::MarkUndone => {
-                self.live.forget_checkpoint().await?;
+                self.live.forget_checkpoint(&checkpoint).await?;
                 self.lines.push(format!("marked {path} as undone"));
             }
             HalfAppliedAction::Retry | HalfAppliedAction::Unspecified => return Ok(Some(checkpoint)),
@@ -265,8 +338,8 @@ impl Migrator<'_> {
                     "a file was interrupted, and cannot be resumed safely",
                 ));
             }
-            Some(_) => {
-                self.live.forget_checkpoint().await?;
+            Some(left) => {
+                self.live.forget_checkpoint(&left).await?;
                 self.live.apply(change).await?;
             }
             None => self.live.apply(change).await?,
@@ -332,6 +405,19 @@ impl Migrator<'_> {
         Ok(Some(script))
     }
 
+    fn suggest_marking(&self, error: Error, change: &Change<'_>) -> Error {
+        if change.down.is_some() || !DUPLICATE.contains(&error.code()) {
+            return error;
+        }
+        let command = mark_applied_command(self.tenant_name(), &change.migration.name);
+        Error::permanent(error.code(), format!("{error}; if the file was applied by hand, run `{command}`"))
+    }
+
+    fn tenant_name(&self) -> &str {
+        let tenant = self.context.tenant;
+        if tenant.slug.is_empty() { tenant.id.as_str() } else { &tenant.slug }
+    }
+
     async fn mark_half_applied(&mut self, error: Error) -> Error {
         match self.live.checkpoint().await {
             Ok(Some(left)) if left.is_half_applied() => Error::permanent(
@@ -358,10 +444,11 @@ impl Migrator<'_> {
             None => {}
         }
         let applied = self.channel.versions.get(..version as usize);
+        let is_timed = !self.order.down && !self.untimed.contains(&version);
         proof.result = Some(v1::step_report::Result::SchemaChanged(v1::SchemaChanged {
             version,
             checksum: applied.map(checksum).unwrap_or_default(),
-            start_time: started_ms.map(timestamp),
+            start_time: started_ms.filter(|_| is_timed).map(timestamp),
             complete,
             half_applied: half_applied.map(|left| v1::HalfApplied {
                 version: left.version,
@@ -385,12 +472,11 @@ fn change<'a>(
     is_last: bool,
 ) -> Result<Change<'a>, Error> {
     let migration = version(channel, number)?;
-    let previous =
-        channel.versions[..number as usize - 1].iter().rfind(|one| one.history == migration.history);
+    let previous = channel.previous(number);
     Ok(Change { migration, version: number, down: down.map(|script| (script, previous)), is_last })
 }
 
 fn version(channel: &Channel, number: u32) -> Result<&Migration, Error> {
-    let found = (number as usize).checked_sub(1).and_then(|index| channel.versions.get(index));
+    let found = channel.version(number);
     found.ok_or_else(|| Error::permanent("SCHEMA_FOLDER", format!("the channel has no version {number}")))
 }

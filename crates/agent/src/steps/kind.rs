@@ -91,6 +91,7 @@ impl StepKind {
             reeve_domain::schema::CAPABILITY,
             reeve_domain::schema::options::CAPABILITY,
             reeve_domain::schema::migration::data_loss::CAPABILITY,
+            reeve_domain::schema::migration::mark::CAPABILITY,
             reeve_domain::stream::cdc::handover::CAPABILITY,
             reeve_domain::backup::mask::CAPABILITY,
             reeve_domain::backup::store::encryption::CAPABILITY,

@@ -3,20 +3,19 @@
 
 use reeve_domain::TenantId;
 use reeve_proto::v1::LoadDatabase;
-use reeve_schema::roles::TENANT;
 use sqlx::PgConnection;
 
-use super::apply::{Editor, GONE};
+use super::apply::Editor;
 use super::logins::enlist;
 use super::record::Record;
 use super::review::some;
 use super::take_over::{survey, take_pending};
 use crate::error::Error;
-use crate::identifiers::{literal, tenants_own};
+use crate::identifiers::literal;
 use crate::progress::Progress;
 use crate::provision;
-use crate::schema::ledger::Ledger;
 use crate::schema::privileges::partitions;
+use crate::schema::records::Records;
 use crate::schema::{Channel, baseline};
 use crate::server::Server;
 
@@ -57,58 +56,24 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     editor.run("the large objects", &[SHARE_LARGE_OBJECTS.replace("$group", &literal(tenant.as_str()))]).await
 }
 
-/// Adds to the ledger the migrations that the team's own tool has applied through an old login. `session` acts as the
+/// Before a release, adds to the ledger the migrations that the team's own tool has applied. `session` acts as the
 /// tenant's owner role.
-pub async fn follow_history(
-    server: &Server,
-    session: &mut PgConnection,
-    tenant: &TenantId,
-    channel: &Channel,
-) -> Result<(), Error> {
-    if !server.is_adopted(tenant)
-        || !Record::read(server, tenant).await?.is_some_and(|one| one.trusts_history)
-    {
-        return Ok(());
-    }
-    let ledger = Ledger::read(session).await?;
-    let known = ledger.versions(&channel.versions)?;
-    if ledger.interrupted().is_some() || known.highest() == 0 {
-        return Ok(());
-    }
-    let order = LoadDatabase { allow_gaps: true, ..LoadDatabase::default() };
-    let baseline::Found::Files { versions, .. } = baseline::read(session, channel, &order).await? else {
-        return Ok(());
-    };
-    // The tool has named the old roles, but their grants are now those of the tenant's roles. So its REVOKE had no
-    // effect. Repeat such statements with the mapped names.
-    let files = versions.difference(&known.0).filter_map(|number| channel.versions.get(*number as usize - 1));
-    let statements = files.flat_map(|file| &file.up.statements).filter(|one| changes_mapped_grants(&one.sql));
-    let path = channel.setup.set_search_path().unwrap_or_default();
-    for statement in statements {
-        let sql = tenants_own(format!("{path}; {}", statement.sql.replace(TENANT, tenant.as_str())));
-        match sqlx::raw_sql(sql).execute(&mut *session).await.map_err(Error::from) {
-            Err(error) if !GONE.contains(&error.code()) => {
-                return Err(error.of("repeating a GRANT or REVOKE that the migration tool has run"));
-            }
-            _ => {}
-        }
-    }
-    baseline::record(session, channel, &order).await
-}
-
-/// [`follow_history`] for a release. If the history does not match the channel, this fails with [`baseline::UNKNOWN`],
-/// unless no role is mapped: the release would give a mapped role the grants that an unknown migration has revoked.
+///
+/// If the history does not match the channel, this fails with [`baseline::UNKNOWN`], unless no role is mapped: the
+/// release would give a mapped role the grants that an unknown migration has revoked.
 pub async fn follow_history_for_release(
     server: &Server,
     session: &mut PgConnection,
     tenant: &TenantId,
     channel: &Channel,
 ) -> Result<(), Error> {
-    match follow_history(server, session, tenant, channel).await {
-        Err(error) if error.code() == baseline::UNKNOWN => {}
+    let record = Record::read(server, tenant).await?;
+    let trusts_history = record.as_ref().is_some_and(|record| record.trusts_history);
+    match follow_history(session, tenant, channel).await {
+        Err(error) if error.code() == baseline::UNKNOWN && trusts_history => {}
+        Err(error) if error.code() == baseline::UNKNOWN => return Ok(()),
         result => return result,
     }
-    let record = Record::read(server, tenant).await?;
     let mapped = some(record.iter().flat_map(|record| record.renaming.mapped()).cloned());
     if mapped.is_empty() {
         return Ok(());
@@ -120,8 +85,18 @@ pub async fn follow_history_for_release(
     Err(Error::permanent(baseline::UNKNOWN, why))
 }
 
-fn changes_mapped_grants(sql: &str) -> bool {
-    let words: Vec<String> = sql.split_whitespace().take(2).map(str::to_ascii_uppercase).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    matches!(words[..], ["GRANT" | "REVOKE", _] | ["ALTER", "DEFAULT"]) && sql.contains(TENANT)
+/// Records what the tool has applied. Then fails if the history does not match the channel.
+async fn follow_history(
+    session: &mut PgConnection,
+    tenant: &TenantId,
+    channel: &Channel,
+) -> Result<(), Error> {
+    let records = Records::read(session, channel).await?;
+    records.record_found(session, tenant).await?;
+    records.check(tenant.as_str())?;
+    if records.applied.highest() > 0 {
+        let order = LoadDatabase { allow_gaps: true, ..LoadDatabase::default() };
+        baseline::read(session, channel, &order).await?;
+    }
+    Ok(())
 }

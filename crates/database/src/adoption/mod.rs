@@ -29,7 +29,7 @@ mod review;
 mod survey;
 mod take_over;
 
-pub use self::catch_up::{catch_up, follow_history, follow_history_for_release};
+pub use self::catch_up::{catch_up, follow_history_for_release};
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};

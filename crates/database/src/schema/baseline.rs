@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 
 use reeve_proto::v1::LoadDatabase;
-use reeve_schema::{Layout, Migration, Setup, applied};
-use sqlx::{PgConnection, Row};
+use reeve_schema::{Layout, Migration, applied};
+use sqlx::PgConnection;
 
 use super::Channel;
 use super::ledger::{self, Ledger, Versions};
+use super::records::{Records, history_rows};
 use crate::error::Error;
 use crate::identifiers::tenants_own;
 
@@ -104,8 +105,16 @@ pub async fn record(
         }
     }
     let script = sqlx::raw_sql(tenants_own(script.join(";\n")));
-    script.execute(session).await?;
-    Ok(())
+    script.execute(&mut *session).await?;
+    if order.schema_version.is_none() {
+        return Ok(());
+    }
+    match Records::read(session, channel).await {
+        Ok(records) => records.record_stated(session).await,
+        // A stated version needs no readable history.
+        Err(error) if error.is_permanent() => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// The versions and the repeatable files that the migration tool has recorded. `None` if the dump lacks the tool's
@@ -117,7 +126,9 @@ async fn read_histories<'a>(
 ) -> Result<Option<(BTreeSet<u32>, Vec<&'a Migration>)>, Error> {
     let (mut versions, mut repeatables) = (BTreeSet::new(), Vec::new());
     for (schema, setup) in channel.setup.each_history() {
-        let rows = match (history(session, &setup).await?, schema) {
+        let rows = history_rows(session, &setup).await;
+        let rows = rows.map_err(|error| if error.code() == UNKNOWN { unknown(error) } else { error })?;
+        let rows = match (rows, schema) {
             (Some(rows), _) => rows,
             (None, None) => return Ok(None),
             (None, Some(schema)) => return Err(unknown(format!("schema {schema} has no history table"))),
@@ -140,32 +151,6 @@ async fn read_histories<'a>(
         );
     }
     Ok(Some((versions, repeatables)))
-}
-
-async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec<applied::Row>>, Error> {
-    let table = match setup.layout {
-        Layout::Hasura => format!("{}.{}", applied::HASURA_TABLE.0, applied::HASURA_TABLE.1),
-        _ => setup.history_table().unwrap_or_default(),
-    };
-    let Some(query) = applied::query(setup.layout, &table) else {
-        return Ok(None);
-    };
-    if !ledger::has_table(session, &table).await? {
-        return Ok(None);
-    }
-    let rows = sqlx::raw_sql(tenants_own(query)).fetch_all(session).await;
-    let unreadable = |error| unknown(format!("{table} is not a history table of {}: {error}", setup.layout));
-    let mut history = Vec::new();
-    for row in rows.map_err(Error::from).map_err(unreadable)? {
-        history.push(applied::Row {
-            key: row.try_get(0)?,
-            state: row.try_get(1)?,
-            checksum: row.try_get(2)?,
-            title: row.try_get(3)?,
-            script: row.try_get(4)?,
-        });
-    }
-    Ok(Some(history))
 }
 
 fn unknown(why: impl std::fmt::Display) -> Error {

@@ -18,6 +18,8 @@ pub(super) const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.schema_migrat
 const SELECT: &str = "SELECT kind, number, name, checksum FROM _reeve.schema_migrations ORDER BY number";
 /// The `kind` of a temporary row, which exists while a file runs outside a transaction.
 const STARTED: &str = "started";
+/// The `kind` of a temporary row for a version that an operator has stated, and that the tool's history lacked then.
+const STATED: &str = "stated";
 
 /// The numbers of the versions that a database has.
 #[derive(Debug, Default)]
@@ -116,28 +118,16 @@ impl Ledger {
     }
 
     /// SQL that updates the ledger and the migration tool's history table after versions were renumbered, renamed or
-    /// repaired. Empty if there is nothing to update.
-    ///
-    /// A database that was created from a dump has no history table yet. The SQL then creates and fills that table.
-    pub async fn catch_up(
-        &self,
-        session: &mut PgConnection,
-        setup: &Setup,
-        versions: &[Migration],
-    ) -> Result<Vec<String>, Error> {
-        let lacks_history = match setup.history_table() {
-            Some(table) => !has_table(session, &table).await?,
-            None => false,
-        };
+    /// repaired, and that removes the rows of [`record_stated`]. Empty if there is nothing to update.
+    pub(super) fn catch_up(&self, setup: &Setup, versions: &[Migration]) -> Result<Vec<String>, Error> {
         let mut sql = Vec::from_iter(self.renumber(versions)?);
-        sql.extend(history::create_table(setup).filter(|_| lacks_history));
+        if self.of(STATED).next().is_some() {
+            sql.push(format!("DELETE FROM _reeve.schema_migrations WHERE kind = '{STATED}'"));
+        }
         for (number, entry) in self.places(versions)? {
             let Some(version) = versions.get(number as usize - 1) else {
                 continue;
             };
-            if lacks_history {
-                sql.extend(history::record(setup, version, std::time::Duration::ZERO));
-            }
             let is_repaired = !version.former_checksums.is_empty() && !version.file.matches(&entry.checksum);
             if !is_repaired && version.name == entry.name {
                 continue;
@@ -175,6 +165,15 @@ impl Ledger {
             _ if runs().next().is_some() => Err(changed(migration)),
             _ => Ok(true),
         }
+    }
+
+    /// Whether any text of a seed or repeatable file has run.
+    pub(super) fn has_run(&self, migration: &Migration) -> bool {
+        self.of(kind_name(migration.kind)).any(|run| run.name == migration.name)
+    }
+
+    pub(super) fn is_stated(&self, version: &str) -> bool {
+        self.of(STATED).any(|entry| entry.name == version)
     }
 
     fn of(&self, kind: &'static str) -> impl Iterator<Item = &Entry> {
@@ -223,6 +222,14 @@ pub(crate) fn record_versions(versions: &[Migration], numbers: &BTreeSet<u32>) -
         );
     }
     sql
+}
+
+/// SQL that records that the tool's history is yet to get a row for this version.
+pub(super) fn record_stated(number: u32, version: &Migration) -> String {
+    format!(
+        "INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) VALUES ('{STATED}', {number}, {}, '')",
+        text(&version.name)
+    )
 }
 
 /// SQL that records that a file is running outside a transaction.

@@ -6,13 +6,16 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_schema::{Action, File, Interruption, Kind, Migration, Script, Statement, Unit, history};
+use reeve_schema::{
+    Action, File, Interruption, Kind, Migration, Script, Statement, Unit, history, unfinished,
+};
 use tokio::time::Instant;
 
 use super::checkpoint::{self, Checkpoint, Running};
 use super::lock_retry::LockRetry;
-use super::runner::{NEEDS_COMMIT, Runner, UNDEFINED};
-use super::{failure, ledger, privileges};
+use super::runner::{NEEDS_COMMIT, Runner, UNDEFINED, starts_with};
+use super::tool_lock::ToolLock;
+use super::{Channel, failure, ledger, privileges};
 use crate::error::{Error, sqlstate_of};
 
 const UNDEFINED_OBJECT: &str = "42704";
@@ -48,12 +51,19 @@ impl Change<'_> {
 pub struct LiveRunner<'a> {
     pub runner: Runner<'a>,
     pub tenant: &'a TenantId,
+    pub channel: &'a Channel,
     pub locks: LockRetry<'a>,
+    pub tool_lock: ToolLock,
     /// Whether a statement that would remove values fails instead.
     pub protects_values: bool,
 }
 
 impl LiveRunner<'_> {
+    /// Takes the migration tool's lock, which lasts until the session ends. Call it before reading the history.
+    pub async fn lock(&mut self) -> Result<(), Error> {
+        self.tool_lock.take(self.runner.session, &self.locks).await
+    }
+
     /// Cleans up after an interrupted file. Returns the file's checkpoint if the file may still be partly applied.
     pub async fn recover(&mut self) -> Result<Option<Checkpoint>, Error> {
         let Some(mut checkpoint) = Checkpoint::read(self.runner.session).await? else {
@@ -73,7 +83,7 @@ impl LiveRunner<'_> {
         {
             return Ok(Some(checkpoint));
         }
-        self.forget_checkpoint().await?;
+        self.forget_checkpoint(&checkpoint).await?;
         Ok(None)
     }
 
@@ -82,8 +92,11 @@ impl LiveRunner<'_> {
         Checkpoint::read(self.runner.session).await
     }
 
-    pub async fn forget_checkpoint(&mut self) -> Result<(), Error> {
-        self.execute(checkpoint::DELETE).await
+    /// Removes the checkpoint, and the file's entry in the tool's history.
+    pub async fn forget_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), Error> {
+        let mut sql = self.withdraw(checkpoint.version, checkpoint.down);
+        sql.push(checkpoint::DELETE.to_owned());
+        self.execute(&sql.join(";\n")).await
     }
 
     /// Runs a file from its start, and records it.
@@ -98,12 +111,9 @@ impl LiveRunner<'_> {
         self.reset().await?;
         self.protect_values_ahead(change).await?;
         let checkpoint = Checkpoint::new(change.version, change.down.is_some(), &change.file().path);
-        self.execute(&format!(
-            "{}; REVOKE INSERT, UPDATE, DELETE ON _reeve.migration_progress FROM {}",
-            checkpoint.insert(),
-            self.tenant
-        ))
-        .await?;
+        let protect =
+            format!("REVOKE INSERT, UPDATE, DELETE ON _reeve.migration_progress FROM {}", self.tenant);
+        self.record_start(change, vec![checkpoint.insert(), protect]).await?;
         self.apply_units(change, checkpoint).await
     }
 
@@ -128,6 +138,9 @@ impl LiveRunner<'_> {
     pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
         let units = change.script().units();
         self.reset().await?;
+        // An operator may have removed the entry, with the tool.
+        let withdrawn = self.withdraw(checkpoint.version, checkpoint.down);
+        self.record_start(change, withdrawn).await?;
         if !checkpoint.fits(&units) {
             let from_start = Checkpoint {
                 has_effects: checkpoint.is_half_applied(),
@@ -172,7 +185,7 @@ impl LiveRunner<'_> {
             self.reset().await?;
             let began = Instant::now();
             self.execute("BEGIN").await?;
-            let mut result = self.run_all(change, &change.script().statements).await;
+            let mut result = self.run_whole(change).await;
             if result.is_ok() {
                 result = self.record_and_commit(change, began.elapsed(), false).await;
             }
@@ -183,6 +196,55 @@ impl LiveRunner<'_> {
         }
         self.locks.succeeded();
         self.reset().await
+    }
+
+    /// Runs all of a file in the open transaction.
+    async fn run_whole(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        let statements = &change.script().statements;
+        // `SET TRANSACTION` must come before the transaction's first query.
+        let settings = statements.iter().take_while(|one| starts_with(one, "SET")).count();
+        self.lock_history(change, &statements[..settings]).await?;
+        self.run_all(change, &statements[settings..]).await
+    }
+
+    /// If the tool has no lock of its own, locks its history table and reads it again. Runs `first` in between.
+    async fn lock_history(&mut self, change: &Change<'_>, first: &[Statement]) -> Result<(), Error> {
+        if change.version == 0 {
+            return self.run_all(change, first).await;
+        }
+        let setup = self.channel.setup.of_history(change.migration.history.as_ref());
+        self.tool_lock.lock_table(self.runner.session, &setup).await?;
+        self.run_all(change, first).await?;
+        self.tool_lock.check_table(self.runner.session, &setup).await
+    }
+
+    /// Commits `sql` together with the entry in the tool's history that shows the file as unfinished.
+    async fn record_start(&mut self, change: &Change<'_>, mut sql: Vec<String>) -> Result<(), Error> {
+        if change.version > 0 {
+            sql.extend(unfinished::start(&self.channel.setup, change.migration, change.down.is_some()));
+        }
+        sql.push("COMMIT".to_owned());
+        loop {
+            let began = Instant::now();
+            self.execute("BEGIN").await?;
+            let mut result = self.lock_history(change, &[]).await;
+            if result.is_ok() {
+                result = self.execute(&sql.join(";\n")).await;
+            }
+            match result {
+                Ok(()) => break,
+                Err(error) => self.roll_back_and_wait(error, began).await?,
+            }
+        }
+        self.locks.succeeded();
+        Ok(())
+    }
+
+    /// SQL that removes the entry of [`LiveRunner::record_start`].
+    fn withdraw(&self, number: u32, is_down: bool) -> Vec<String> {
+        let channel = self.channel;
+        let withdraw = |file| unfinished::withdraw(&channel.setup, file, channel.previous(number), is_down);
+        channel.version(number).map(withdraw).unwrap_or_default()
     }
 
     /// Checks all statements of a file before its first unit commits, so that a refusal does not leave the file
@@ -215,6 +277,8 @@ impl LiveRunner<'_> {
                 Ok(()) => self.locks.succeeded(),
                 Err(error) => self.roll_back_and_wait(error, began).await?,
             }
+            // An index build may have released the lock.
+            self.lock().await?;
         }
         self.finish(change, started.elapsed()).await
     }
@@ -259,6 +323,9 @@ impl LiveRunner<'_> {
         let was_dropping = checkpoint.running == Running::DropIndex;
         let interruption = statement.interruption();
         self.execute(&checkpoint.start(unit, &interruption)).await?;
+        if matches!(interruption, Interruption::CreateIndex { .. } | Interruption::Reindex) {
+            self.tool_lock.release_for_index_build(self.runner.session).await?;
+        }
         // Two kinds of statement get the long lock timeout. An index statement with `CONCURRENTLY` can afford to
         // wait, because it blocks no other session meanwhile. A statement that Reeve does not recognise has to wait,
         // because a timeout could leave it half-applied.
@@ -344,6 +411,9 @@ impl LiveRunner<'_> {
         let mut sql = Vec::new();
         if history_row.is_some() {
             sql.extend(history::create_table(&setup));
+        }
+        if has_checkpoint && change.down.is_none() {
+            sql.extend(self.withdraw(change.version, false));
         }
         sql.extend(history_row);
         sql.push(ledger_row);

@@ -12,6 +12,7 @@ use crate::server::Server;
 /// The SQLSTATEs of a lock timeout, a deadlock and a serialization failure.
 const CONFLICTS: [&str; 3] = ["55P03", "40P01", "40001"];
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+const TOOL_POLL_EVERY: Duration = Duration::from_millis(250);
 /// The number of tries after which a blocking autovacuum is cancelled.
 const TRIES_BEFORE_CANCEL: u32 = 3;
 
@@ -94,11 +95,26 @@ impl<'a> LockRetry<'a> {
         Ok(())
     }
 
+    /// Waits until the next try for `lock`, which the migration tool holds. Fails if the retry time is used up.
+    pub(super) async fn wait_for_tool(&self, lock: &str, since: Instant) -> Result<(), Error> {
+        if since.elapsed() >= self.limits.retry_for {
+            let why = format!("gave up waiting for {lock}, after {} s", since.elapsed().as_secs());
+            return Err(Error::permanent("LOCK_TIMEOUT", why));
+        }
+        (self.report)(&format!("waiting for {lock}"));
+        tokio::time::sleep(TOOL_POLL_EVERY).await;
+        Ok(())
+    }
+
+    pub(super) fn end_wait(&self) {
+        (self.report)("");
+    }
+
     /// Records that the transaction got its locks. The next transaction gets the full retry time.
     pub(super) fn succeeded(&mut self) {
         if self.waiting.take().is_some() {
             self.backoff.reset();
-            (self.report)("");
+            self.end_wait();
         }
     }
 }

@@ -16,9 +16,11 @@ pub mod lock_retry;
 pub mod objects;
 pub mod pending;
 pub mod privileges;
+pub mod records;
 mod row_security;
 pub mod runner;
 pub mod templates;
+pub mod tool_lock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,8 +56,17 @@ pub struct Channel {
 impl Channel {
     /// The name of a version, or its number if the channel has no such version.
     pub fn label(&self, version: u32) -> String {
-        let found = (version as usize).checked_sub(1).and_then(|index| self.versions.get(index));
-        found.map_or(version.to_string(), |found| found.name.clone())
+        self.version(version).map_or(version.to_string(), |found| found.name.clone())
+    }
+
+    pub fn version(&self, number: u32) -> Option<&Migration> {
+        self.versions.get((number as usize).checked_sub(1)?)
+    }
+
+    /// The version before `number` in the same history.
+    pub fn previous(&self, number: u32) -> Option<&Migration> {
+        let history = &self.version(number)?.history;
+        self.versions[..number as usize - 1].iter().rfind(|one| one.history == *history)
     }
 
     /// The repeatable files and the seeds for a database at this version.

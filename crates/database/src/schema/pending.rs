@@ -31,7 +31,7 @@ pub fn up_to<'a>(channel: &'a Channel, applied: &Versions, target: u32) -> Vec<P
 
 /// The file of one version. The baseline is not considered.
 pub fn version(channel: &Channel, number: u32) -> Option<Pending<'_>> {
-    let migration = channel.versions.get((number as usize).checked_sub(1)?)?;
+    let migration = channel.version(number)?;
     Some(Pending { migration, ledger_rows: ledger::record_versions(&channel.versions, &[number].into()) })
 }
 

@@ -26,6 +26,9 @@ pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
 pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
 /// The SQLSTATEs of a `DROP` whose schema does not exist, or whose object is still needed.
 const CANNOT_DROP: [&str; 2] = ["3F000", "2BP01"];
+/// `DISCARD ALL`, except that it keeps advisory locks, and so the migration tool's lock.
+const DISCARD: &str = "CLOSE ALL; RESET ROLE; RESET ALL; DEALLOCATE ALL; UNLISTEN *; DISCARD PLANS; DISCARD TEMP; \
+    DISCARD SEQUENCES";
 const COPY_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Applies files in a session of the migration role.
@@ -157,10 +160,9 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Discards the session state that a file may have left: settings, role, temporary tables, prepared statements and
-    /// locks.
+    /// Discards the session state that a file may have left: settings, role, temporary tables and prepared statements.
     pub async fn reset(&mut self) -> Result<(), Error> {
-        self.execute("DISCARD ALL".to_owned()).await?;
+        self.execute(DISCARD.to_owned()).await?;
         Ok(self.execute(self.set_role.clone()).await?)
     }
 
@@ -237,14 +239,14 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Runs SQL with the simple query protocol, because `DISCARD ALL` would invalidate cached prepared statements.
+    /// Runs SQL with the simple query protocol, because [`Runner::reset`] would invalidate cached prepared statements.
     pub async fn execute(&mut self, sql: String) -> sqlx::Result<()> {
         let query = sqlx::raw_sql(tenants_own(sql));
         query.execute(&mut *self.session).await.map(drop)
     }
 }
 
-fn starts_with(statement: &Statement, keyword: &str) -> bool {
+pub(super) fn starts_with(statement: &Statement, keyword: &str) -> bool {
     let start = statement.sql.get(..keyword.len());
     start.is_some_and(|start| start.eq_ignore_ascii_case(keyword))
 }

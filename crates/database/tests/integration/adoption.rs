@@ -244,7 +244,7 @@ async fn what_the_team_does_after_the_adoption_takes_effect() {
     as_role(postgres, "owner", "clinic", &by_the_tool).await.unwrap();
     adoption::catch_up(server, tenant, &Progress::default()).await.unwrap();
     let mut session = migrator::open(server, tenant).await.unwrap();
-    adoption::follow_history(server, &mut session, tenant, &channel).await.unwrap();
+    adoption::follow_history_for_release(server, &mut session, tenant, &channel).await.unwrap();
     assert_eq!(
         run(&mut session, "SELECT max(number)::text FROM _reeve.schema_migrations").await.unwrap(),
         ["2"]

@@ -9,9 +9,10 @@ use reeve_database::schema::extensions::Created;
 use reeve_database::schema::live::{Change, LiveRunner};
 use reeve_database::schema::lock_retry::{LockLimits, LockRetry};
 use reeve_database::schema::runner::Runner;
+use reeve_database::schema::tool_lock::ToolLock;
 use reeve_schema::{File, Kind, Layout, Migration, Removal, Setup};
 
-use crate::fixture::{Postgres, Tenant, run};
+use crate::fixture::{Postgres, Tenant, channel_of, run};
 
 as_both_accounts!(a_migration_drops_only_what_is_empty_or_accepted, a_tools_drops_are_told_from_its_renames);
 
@@ -34,11 +35,13 @@ async fn apply(postgres: &Postgres, tenant: &Tenant, version: u32, sql: &str) ->
         Migration::parse(Layout::Numbered, Kind::Version, format!("{version}_a"), file, None).unwrap();
     let mut session = migrator::open(server, id).await.unwrap();
     let limits = LockLimits { timeout: Duration::from_secs(5), retry_for: Duration::from_secs(5) };
-    let report = |_: &str| {};
+    let (report, channel) = (|_: &str| {}, channel_of(Layout::Numbered, Vec::new()));
     let mut live = LiveRunner {
         runner: Runner::new(server, &mut session, id, &setup, Created::default()),
         tenant: id,
+        channel: &channel,
         locks: LockRetry::new(server, id, limits, &report),
+        tool_lock: ToolLock::new(&setup, tenant.database()),
         protects_values: true,
     };
     let applied = live.apply(&Change { migration: &migration, version, down: None, is_last: false }).await;

@@ -12,7 +12,7 @@ use reeve_database::provision::{self, tenant_roles};
 use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::Ledger;
 use reeve_database::schema::runner::Runner;
-use reeve_database::schema::{extensions, privileges};
+use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_database::scram::{random_password, verifier};
 use reeve_database::server::capabilities::MISSING_CAPABILITY;
 use reeve_database::server::connector::{Connector, Programs, Transport};
@@ -244,6 +244,23 @@ pub async fn run(session: &mut PgConnection, sql: &str) -> Result<Vec<String>, E
 /// The SQLSTATE with which a statement fails.
 pub async fn refusal(session: &mut PgConnection, sql: &str) -> String {
     run(session, sql).await.unwrap_err().code().to_owned()
+}
+
+pub fn channel_of(layout: Layout, versions: Vec<Migration>) -> Channel {
+    Channel {
+        layout,
+        versions,
+        setup: layout.into(),
+        start_callbacks: Vec::new(),
+        baseline: None,
+        repeatables: Vec::new(),
+        seeds: Vec::new(),
+        earlier: Default::default(),
+        bootstrap: None,
+        drift_ignore: Vec::new(),
+        templates: None,
+        expected: Default::default(),
+    }
 }
 
 pub fn spec(id: TenantId) -> TenantSpec {

@@ -40,6 +40,7 @@ mod migrations;
 mod move_source;
 mod partitions;
 mod provision;
+mod records;
 mod sequences;
 mod shared;
 mod write_blocks;

@@ -13,6 +13,7 @@ mod folders;
 mod histories;
 mod layouts;
 mod one_tenant;
+mod other_runners;
 mod privacy;
 mod privileges;
 mod rollouts;
@@ -30,6 +31,7 @@ async fn a_tenant_in_use_is_migrated_and_checked() -> Result<()> {
     one_tenant::drops_an_invalid_index(&fleet).await.context("an invalid index")?;
     one_tenant::repairs_a_half_applied_file(&fleet).await.context("a half-applied file")?;
     one_tenant::runs_a_changed_repeatable_file(&fleet).await.context("a repeatable file")?;
+    other_runners::a_file_runs_once(&fleet).await.context("other runners")?;
     drift::names_the_objects(&fleet).await.context("drift")?;
     fleet.shutdown().await
 }

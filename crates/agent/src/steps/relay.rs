@@ -43,14 +43,13 @@ impl Relay {
     pub(super) fn for_migration(hosting: &Hosting, tenant: &TenantId, lock_timeout: Duration) -> Relay {
         let server = hosting.server().clone();
         let major = hosting.own().map_or(server.connector().major, |host| host.installation().data_version());
+        let settings = server.with_optional(SessionSettings::migration(major));
         Relay {
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
             database: server.database(tenant),
             server,
             // Override the timeouts that a group's settings may impose on tenants.
-            options: SessionSettings::migration(major)
-                .with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())])
-                .text(),
+            options: settings.with([("lock_timeout", lock_timeout.as_millis().to_string().as_str())]).text(),
             sessions: AtomicU32::new(0),
         }
     }

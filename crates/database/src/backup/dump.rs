@@ -103,7 +103,8 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
             BULK_LOCK_TIMEOUT,
         ])
         .args(args);
-    command.env("PGOPTIONS", SessionSettings::unprivileged(server.connector().major).text());
+    let settings = server.with_optional(SessionSettings::unprivileged(server.connector().major));
+    command.env("PGOPTIONS", settings.text());
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
     Ok((program, stdout))
 }

@@ -125,9 +125,7 @@ impl Source {
 /// The settings for a session on a foreign server. They are applied after connecting, because the server's version is
 /// unknown, and PostgreSQL refuses a connection whose options name an unknown setting.
 fn foreign_settings(extra: (&'static str, &str)) -> SessionSettings {
-    // Not every operating system supports `client_connection_check_interval`.
-    let settings = SessionSettings::unprivileged(u32::MAX).without("client_connection_check_interval");
-    settings.with(FOREIGN_SETTINGS).with([extra])
+    SessionSettings::unprivileged(u32::MAX).with(FOREIGN_SETTINGS).with([extra])
 }
 
 async fn open_foreign(

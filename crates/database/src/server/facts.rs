@@ -5,7 +5,7 @@ use sqlx::PgConnection;
 use super::capabilities::Capabilities;
 use super::connect;
 use super::connector::Connector;
-use super::settings::SessionSettings;
+use super::settings::{OPTIONAL, SessionSettings, may_refuse_optional};
 use crate::error::Error;
 
 /// Each provider is recognised by its administrator role. Aurora has the same role as RDS, so the query also looks for
@@ -26,13 +26,23 @@ pub(super) struct Facts {
     pub(super) tried: Option<Capabilities>,
     pub(super) provider: &'static str,
     pub(super) sees_tls: bool,
+    /// Whether the server accepts the [`OPTIONAL`] settings.
+    pub(super) accepts_optional: bool,
 }
 
 /// Logs in, and returns the server's major version and its facts. Repeats the trials behind the `known` capabilities
 /// only if the catalogs have changed.
 pub(super) async fn measure(connector: &Connector, known: Option<Facts>) -> Result<(u32, Facts), Error> {
     let options = connector.options(SessionSettings::peer(), &connector.account, "postgres");
-    let mut session: PgConnection = connect(&options).await.map_err(|error| {
+    // A refusal is remembered, so that the server logs it only once.
+    let mut accepts_optional = known.is_none_or(|known| known.accepts_optional);
+    let first = if accepts_optional { options.clone().options(OPTIONAL) } else { options.clone() };
+    let mut opened = connect(&first).await;
+    if accepts_optional && opened.as_ref().is_err_and(may_refuse_optional) {
+        accepts_optional = false;
+        opened = connect(&options).await;
+    }
+    let mut session: PgConnection = opened.map_err(|error| {
         let error = match error {
             sqlx::Error::Database(_) => Error::of_login(error),
             // The error did not come from PostgreSQL: for example, the certificate could not be verified. Keep the
@@ -55,6 +65,7 @@ pub(super) async fn measure(connector: &Connector, known: Option<Facts>) -> Resu
         tried: tried.map(|_| listed),
         provider: provider.unwrap_or_default(),
         sees_tls: has_tls || !connector.uses_tls(),
+        accepts_optional,
     };
     Ok((major, facts))
 }

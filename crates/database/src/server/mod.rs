@@ -36,7 +36,7 @@ use self::capabilities::{Capabilities, Capability};
 use self::connector::{Connector, DUMP_ROLE, Transport};
 use self::facts::Facts;
 use self::fence::Fence;
-use self::settings::SessionSettings;
+use self::settings::{OPTIONAL, SessionSettings};
 use self::sharing::Sharing;
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{self, Ident, RoleSuffix};
@@ -96,7 +96,7 @@ struct Connectors(Connector, OnceLock<Box<Connectors>>);
 impl Server {
     /// Creates a handle without opening a connection.
     pub fn new(connector: Connector, capabilities: Capabilities) -> Server {
-        let facts = Facts { capabilities, tried: None, provider: "", sees_tls: true };
+        let facts = Facts { capabilities, tried: None, provider: "", sees_tls: true, accepts_optional: true };
         Server::with_facts(connector, facts)
     }
 
@@ -240,7 +240,13 @@ impl Server {
     }
 
     pub(crate) fn admin_settings(&self) -> SessionSettings {
-        SessionSettings::admin(self.connector().major, self.capabilities())
+        self.with_optional(SessionSettings::admin(self.connector().major, self.capabilities()))
+    }
+
+    /// Adds the optional settings, if this server accepts them. Use it for a session that may run long statements.
+    pub fn with_optional(&self, settings: SessionSettings) -> SessionSettings {
+        let is_accepted = self.facts.lock().accepts_optional;
+        if is_accepted { settings.with(OPTIONAL) } else { settings }
     }
 
     /// The cached names from the server's catalogs. These names need not be redacted in messages and records.
@@ -261,7 +267,7 @@ impl Server {
         let connector = self.connector();
         let settings = match role == connector.account {
             true => self.admin_settings(),
-            false => SessionSettings::unprivileged(connector.major),
+            false => self.with_optional(SessionSettings::unprivileged(connector.major)),
         };
         let settings = settings.with([("lock_timeout", BULK_LOCK_TIMEOUT)]);
         let options = match self.dump_password(database).filter(|_| role == DUMP_ROLE) {
@@ -352,9 +358,9 @@ impl Server {
 
     /// Logs in as the tenant's migration role, with the temporary password of the current job.
     pub async fn as_migrator(&self, tenant: &TenantId, password: &str) -> Result<PgConnection, Error> {
-        let settings = SessionSettings::migration(self.connector().major)
-            // A notice may hold row data, and sqlx would write it to the agent's log.
-            .with([("client_min_messages", "error")]);
+        let settings = self.with_optional(SessionSettings::migration(self.connector().major));
+        // A notice may hold row data, and sqlx would write it to the agent's log.
+        let settings = settings.with([("client_min_messages", "error")]);
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), self.database(tenant));
         let options = self.connector().options(settings, role.as_str(), database.as_str());
         let options = options.password(password).application_name("reeve-migrate");

@@ -9,16 +9,16 @@ use std::fmt::Write;
 use sqlx::postgres::PgConnectOptions;
 
 use super::capabilities::{Capabilities, Capability};
+use crate::error::sqlstate_of;
 use crate::identifiers::literal;
 
 /// Overrides for every session. With other values, these settings could make a statement fail, end the session, or
 /// change how SQL is parsed.
-const COMMON: [(&str, &str); 18] = [
+const COMMON: [(&str, &str); 17] = [
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
     ("idle_session_timeout", "0"),
     ("idle_in_transaction_session_timeout", "0"),
-    ("client_connection_check_interval", "1s"),
     ("tcp_keepalives_idle", "0"),
     ("tcp_keepalives_interval", "0"),
     ("tcp_keepalives_count", "0"),
@@ -34,6 +34,10 @@ const COMMON: [(&str, &str); 18] = [
     ("array_nulls", "on"),
     ("transform_null_equals", "off"),
 ];
+
+/// Settings that a session can do without, and that PostgreSQL refuses on some operating systems, such as Windows. Send
+/// them only to a server that is known to accept them. This one ends the statement of a client that has vanished.
+pub const OPTIONAL: [(&str, &str); 1] = [("client_connection_check_interval", "1s")];
 
 /// The settings that change the meaning or the speed of Reeve's own SQL, or the text of its results.
 const OWN_SQL: [(&str, &str); 25] = [
@@ -73,14 +77,19 @@ const OWN_SQL: [(&str, &str); 25] = [
 pub const OF_WAL_RECEIVER: &str = "-c idle_session_timeout=0 -c tcp_keepalives_idle=0 \
     -c tcp_keepalives_interval=0 -c tcp_keepalives_count=0";
 
+/// Whether the [`OPTIONAL`] settings may be why a login failed: a setting is unknown, invalid, unsupported or reserved.
+pub fn may_refuse_optional(error: &sqlx::Error) -> bool {
+    sqlstate_of(error).is_some_and(|code| ["42704", "22023", "0A000", "55P02"].contains(&code.as_str()))
+}
+
 /// The settings that one session starts with.
 #[derive(Clone, Debug)]
 pub struct SessionSettings(Vec<(&'static str, String)>);
 
 impl SessionSettings {
-    /// For Reeve's own SQL as the superuser, on a server of this major version.
+    /// For Reeve's own SQL as the superuser, on a server of this major version that the agent runs.
     pub fn superuser(major: u32) -> SessionSettings {
-        SessionSettings::admin(major, Capabilities::of_superuser(major))
+        SessionSettings::admin(major, Capabilities::of_superuser(major)).with(OPTIONAL)
     }
 
     /// For Reeve's own SQL as the admin account. Privileged settings are included only if the account may change them,

@@ -41,5 +41,6 @@ mod move_source;
 mod partitions;
 mod provision;
 mod sequences;
+mod sessions;
 mod shared;
 mod write_blocks;

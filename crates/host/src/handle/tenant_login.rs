@@ -23,7 +23,9 @@ impl Host {
         password: &str,
     ) -> Result<PgConnection, Error> {
         let settings = &self.installation.settings;
-        let options = SessionSettings::unprivileged(self.server.connector().major)
+        let options = self
+            .server
+            .with_optional(SessionSettings::unprivileged(self.server.connector().major))
             .with([("role", "none"), ("statement_timeout", "5s"), ("lock_timeout", "2s")])
             .connect_options()
             .host(settings.own_host())

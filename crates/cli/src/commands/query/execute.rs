@@ -1,10 +1,13 @@
 //! Runs the statement in one database, and reads its rows as text.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use reeve_database::online::server_settings::undo_sqlx_settings;
 use reeve_database::server::connector::{target, through_relay};
+use reeve_database::server::settings::{OPTIONAL, may_refuse_optional};
+use reeve_pki::relay::Target;
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow, PgTypeInfo};
 use sqlx::{
@@ -89,10 +92,9 @@ pub(super) async fn run(
             // `declared::text` masks the statement for the audit log, and assumes this setting when it parses string
             // literals.
             ("standard_conforming_strings", "on"),
-            ("client_connection_check_interval", "1s"),
         ])
         .disable_statement_logging();
-    let connecting = timeout(CONNECT_TIMEOUT, options.connect()).await;
+    let connecting = timeout(CONNECT_TIMEOUT, connect(&server, options)).await;
     let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
@@ -106,6 +108,20 @@ pub(super) async fn run(
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;
     Ok(rows)
+}
+
+/// Logs in with the optional settings, unless the server has refused them.
+async fn connect(server: &Target, options: PgConnectOptions) -> sqlx::Result<PgConnection> {
+    static REFUSING: Mutex<Vec<Target>> = Mutex::new(Vec::new());
+    let refusing = || REFUSING.lock().unwrap_or_else(PoisonError::into_inner);
+    let has_refused = refusing().contains(server);
+    if !has_refused {
+        match options.clone().options(OPTIONAL).connect().await {
+            Err(error) if may_refuse_optional(&error) => refusing().push(server.clone()),
+            opened => return opened,
+        }
+    }
+    options.connect().await
 }
 
 async fn fetch(

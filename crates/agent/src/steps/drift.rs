@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use reeve_database::Error;
+use reeve_database::provision::database_settings;
 use reeve_database::roles::migrator;
 use reeve_database::schema::ledger::{Ledger, Versions};
 use reeve_database::schema::objects::{Expected, Objects};
@@ -15,18 +16,23 @@ use reeve_database::scram::random_password;
 use reeve_database::server::bugs;
 use reeve_database::tenant::{Slot, TenantSpec};
 use reeve_domain::schema::migration::drift::DIFFERENCES_MAX;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 use reeve_schema::{Migration, Statement};
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row};
 
 use super::migrate::{apply_unversioned, begin, channel, runner};
 use super::{Context, database, hba, migration_role, roles};
 use crate::credentials::Login;
 
-/// The expected objects are cached for at most this many versions of a channel.
+/// At most this many lists of expected objects are cached for a channel.
 const CACHED_MAX: usize = 16;
+/// The settings with which release 0.4 and earlier ran every migration.
+const UTC: [(&str, &str); 2] = [("timezone", "UTC"), ("datestyle", "ISO, MDY")];
+const IS_UTC: &str =
+    "SELECT current_setting('TimeZone') IN ('UTC', 'Etc/UTC') AND current_setting('DateStyle') LIKE '%MDY'";
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::CheckDrift(order)) = context.input else {
@@ -34,7 +40,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let (channel, version) = (channel(context).await?, order.version);
     let found = Objects::read(context.hosting.server(), &context.tenant.id, &channel.setup);
-    let mut differences = differences(context, &channel, order, found).await?;
+    let database = context.hosting.server().database(&context.tenant.id);
+    let mut differences = differences(context, &channel, order, &database, found).await?;
     let difference_count = differences.len() as u32;
     differences.truncate(DIFFERENCES_MAX);
     Ok(Outcome::Done(Proof {
@@ -47,21 +54,40 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// One line for each object that differs from what the channel's files build. `found` is awaited last, because building
-/// the shadow database can take minutes. The caller must hold the lock on the shadow database.
+/// One line for each object of `database` that differs from what the channel's files build. `found` is awaited late,
+/// because building the shadow database can take minutes. The caller must hold the lock on the shadow database.
 pub(crate) async fn differences(
     context: &Context<'_>,
     channel: &Channel,
     order: &v1::CheckDrift,
+    database: &str,
     found: impl Future<Output = Result<Objects, Error>>,
 ) -> Result<Vec<String>, Error> {
-    let expected = expected(context, channel, order).await?;
+    // A time in a default, a constraint or an index depends on the zone in which its file ran.
+    let settings = database_settings::of_time(context.hosting.server(), database).await?;
+    let in_own_zone = expected(context, channel, order, settings).await?;
     let found = found.await?;
+    let mut lines = compare(channel, order, &found, &in_own_zone)?;
+    if !lines.is_empty() && !in_own_zone.is_of_utc {
+        let settings = UTC.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let in_utc = expected(context, channel, order, settings.into()).await?;
+        let from_utc: BTreeSet<String> = compare(channel, order, &found, &in_utc)?.into_iter().collect();
+        lines.retain(|line| from_utc.contains(line));
+    }
+    Ok(lines)
+}
+
+fn compare(
+    channel: &Channel,
+    order: &v1::CheckDrift,
+    found: &Objects,
+    expected: &Expected,
+) -> Result<Vec<String>, Error> {
     if found.postgres_version != expected.objects.postgres_version {
         return Err(Error::retry("CONNECTION", "PostgreSQL was updated during the check"));
     }
     let mut ignored = expected.of_seeds.clone();
-    for objects in [&found, &expected.objects] {
+    for objects in [found, &expected.objects] {
         ignored.extend(objects.matching(&channel.drift_ignore));
     }
     if order.skip_repeatables {
@@ -71,7 +97,7 @@ pub(crate) async fn differences(
 }
 
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
-    let spec = shadow_spec(context);
+    let spec = shadow_spec(context, DatabaseSettings::new());
     drop_shadow(&of_shadow(context, &spec, None)).await?;
     Ok(Outcome::Done(Proof::of("no shadow database is left")))
 }
@@ -80,16 +106,18 @@ async fn expected(
     context: &Context<'_>,
     channel: &Channel,
     order: &v1::CheckDrift,
+    settings: DatabaseSettings,
 ) -> Result<Arc<Expected>, Error> {
     let (version, has_gap) = (order.version, !order.later_versions.is_empty());
+    let key = (version, settings.clone());
     // The agent outlives a minor update, after which PostgreSQL may print the same definitions differently.
     let release = bugs::version(&mut context.hosting.server().control("postgres").await?).await?;
     channel.expected.lock().retain(|_, cached| cached.objects.postgres_version == release);
-    if let Some(cached) = channel.expected.lock().get(&version).filter(|_| !has_gap) {
+    if let Some(cached) = channel.expected.lock().get(&key).filter(|_| !has_gap) {
         return Ok(cached.clone());
     }
     let expanded = templates::expand(channel, version as usize)?;
-    let spec = shadow_spec(context);
+    let spec = shadow_spec(context, settings);
     let login = Login { slot: Slot::A, password: random_password() };
     let shadow = of_shadow(context, &spec, Some(&login));
     // A crash may have left a shadow database.
@@ -104,7 +132,7 @@ async fn expected(
     if cache.len() >= CACHED_MAX {
         cache.pop_first();
     }
-    cache.insert(version, built.clone());
+    cache.insert(key, built.clone());
     Ok(built)
 }
 
@@ -143,6 +171,7 @@ async fn apply(
         true => seeds,
         false => &[],
     };
+    let is_of_utc: bool = sqlx::raw_sql(IS_UTC).fetch_one(&mut *session).await?.try_get(0)?;
     let ledger = Ledger::read(session).await?;
     let files = versions.iter().map(|file| file.migration);
     let files = files.chain(repeatables).chain(seeds);
@@ -161,7 +190,7 @@ async fn apply(
         objects = after;
     }
     let [of_repeatables, of_seeds] = changed;
-    Ok(Expected { objects, of_repeatables, of_seeds })
+    Ok(Expected { objects, of_repeatables, of_seeds, is_of_utc })
 }
 
 async fn drop_shadow(shadow: &Context<'_>) -> Result<(), Error> {
@@ -170,14 +199,14 @@ async fn drop_shadow(shadow: &Context<'_>) -> Result<(), Error> {
     roles::drop(shadow).await.map(drop)
 }
 
-fn shadow_spec(context: &Context<'_>) -> TenantSpec {
+fn shadow_spec(context: &Context<'_>, database_settings: DatabaseSettings) -> TenantSpec {
     TenantSpec {
         id: context.hosting.server().shadow_id(),
         allowlist: Vec::new(),
         active_slot: Slot::A,
         credential_version: 1,
-        // Ignore this tenant's settings, because the shadow's objects are cached for all tenants of the channel.
-        database_settings: Default::default(),
+        // Ignore this tenant's other settings, because the shadow's objects are cached for other tenants too.
+        database_settings,
         ..context.tenant.clone()
     }
 }

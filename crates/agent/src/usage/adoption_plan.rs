@@ -75,7 +75,7 @@ async fn try_plan(
             0 => plan.migration,
             highest => channel.label(highest),
         };
-        let compared = compare(&context, &channel, &versions, objects);
+        let compared = compare(&context, &channel, database, &versions, objects);
         match executor.with_tenant_lock(&spec.id, compared).await {
             Ok(mut drift) => {
                 plan.drift_count = Some(drift.len() as u32);
@@ -98,6 +98,7 @@ async fn pushed(executor: &StepExecutor, question: &AdoptionQuestion) -> Result<
 async fn compare(
     context: &Context<'_>,
     channel: &Channel,
+    database: &str,
     versions: &Versions,
     objects: Objects,
 ) -> Result<Vec<String>, Error> {
@@ -107,5 +108,5 @@ async fn compare(
         // The channel has only the newest text of each repeatable file.
         skip_repeatables: (versions.version() as usize) < channel.versions.len(),
     };
-    drift::differences(context, channel, &order, async { Ok(objects) }).await
+    drift::differences(context, channel, &order, database, async { Ok(objects) }).await
 }

@@ -20,7 +20,8 @@ use crate::provision::{self, READY, database_settings};
 use crate::roles::{self, LOAD_ROLE};
 use crate::scram::random_password;
 use crate::server::capabilities::Capability;
-use crate::server::{Server, Statement, connect};
+use crate::server::time_settings::connect_as_psql;
+use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
 /// The comment on the empty database that stands in for an adopted database that was lost.
@@ -184,14 +185,15 @@ impl<'a> SideDatabase<'a> {
 }
 
 impl Loader<'_> {
-    /// A new session that acts as the owner of the tenant's objects.
+    /// A new session that acts as the owner of the tenant's objects. Constraints and materialized views are computed
+    /// in the database's time zone.
     pub async fn session(&self) -> Result<PgConnection, Error> {
         let side = self.side;
         let options = side.server.bulk_options(side.name, side.name).password(&self.password);
         // Asynchronous commits are safe here, because the later commit that marks the database as ready flushes all
         // earlier WAL.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
-        let mut session = connect(&options).await.map_err(Error::of_login)?;
+        let mut session = connect_as_psql(options).await.map_err(Error::of_login)?;
         // Clear `restrict_nonsystem_relation_kind`, so that the session can read views. This cannot be done with a
         // connection option, because minor versions from before August 2024 lack the setting and would refuse the
         // connection.

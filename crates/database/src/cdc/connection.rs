@@ -1,17 +1,13 @@
 //! A logical replication connection, either to the agent's own server (as the admin account) or to another server. The
 //! connection never runs a tenant's code.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
 use reeve_domain::group::replication::Lsn;
 use reeve_storage::backup::wal::parse_lsn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use zeroize::Zeroizing;
 
 use super::APPLICATION_NAME;
 use super::objects::PUBLICATIONS;
@@ -22,6 +18,8 @@ use crate::error::Error;
 use crate::marks;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
+pub(crate) use crate::server::startup::Login;
+use crate::server::startup::{self, Failure};
 use crate::server::stream::{self, Stream};
 
 /// The maximum size of a row in text form. The limit bounds the agent's memory use.
@@ -29,13 +27,6 @@ pub const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
 /// The size of the header before each message of `pgoutput`. The header holds a tag, two LSNs and a timestamp.
 const DATA_HEADER: usize = 25;
-/// The type codes of the server's authentication messages.
-const AUTHENTICATED: u32 = 0;
-const CLEAR_TEXT: u32 = 3;
-const MD5: u32 = 5;
-const SASL: u32 = 10;
-const SASL_CONTINUE: u32 = 11;
-const SASL_FINAL: u32 = 12;
 
 /// A replication connection to one database.
 pub struct Connection {
@@ -49,8 +40,6 @@ pub struct Connection {
     publications: String,
     /// The LSN of the last [`Connection::confirm`].
     confirmed: u64,
-    /// The settings that the server has reported by itself.
-    reported: BTreeMap<String, String>,
 }
 
 /// A message from the WAL sender.
@@ -61,17 +50,6 @@ pub enum Received {
     Keepalive(u64),
     /// A row change in this relation was larger than [`ROW_BYTES_MAX`], and was skipped.
     TooLarge(u32),
-}
-
-/// The user, password and database of a connection.
-pub(crate) struct Login<'a> {
-    pub user: &'a str,
-    pub database: &'a str,
-    pub application_name: &'a str,
-    pub options: &'a str,
-    pub password: Option<Zeroizing<String>>,
-    /// If true, the password is never sent in clear text or as an MD5 hash.
-    pub needs_scram: bool,
 }
 
 impl Connection {
@@ -130,16 +108,6 @@ impl Connection {
         Ok(values.into_iter().map(|value| value.unwrap_or_default().to_owned()).collect())
     }
 
-    /// The settings that the server reports when an ordinary session starts, such as `TimeZone`.
-    pub(crate) async fn reported_settings(
-        socket: Box<dyn Stream>,
-        login: Login<'_>,
-    ) -> Result<BTreeMap<String, String>, Error> {
-        let mut connection = Connection::start_up(socket, login, false).await?;
-        connection.terminate().await?;
-        Ok(connection.reported)
-    }
-
     async fn terminate(&mut self) -> Result<(), Error> {
         let mut message = BytesMut::new();
         frontend::terminate(&mut message);
@@ -155,52 +123,19 @@ impl Connection {
         login: Login<'_>,
         replicates: bool,
     ) -> Result<Connection, Error> {
-        let mut connection = Connection {
-            socket,
+        let started = startup::log_in(socket, &login, replicates).await.map_err(|failure| match failure {
+            Failure::Io(error) => lost(error),
+            Failure::Refused(fields) => refusal(&fields),
+            Failure::Method => wrong_method(login.needs_scram),
+        })?;
+        Ok(Connection {
+            socket: started.socket,
             buffer: BytesMut::new(),
             to_skip: 0,
             has_failover_slots: false,
             publications: String::new(),
             confirmed: 0,
-            reported: BTreeMap::new(),
-        };
-        let mut parameters = vec![
-            ("user", login.user),
-            ("database", login.database),
-            ("application_name", login.application_name),
-            ("options", login.options),
-        ];
-        if replicates {
-            parameters.push(("replication", "database"));
-        }
-        let mut startup = BytesMut::new();
-        frontend::startup_message(parameters, &mut startup).map_err(lost)?;
-        connection.send(&startup).await?;
-        match (connection.authentication().await?, &login.password) {
-            ((AUTHENTICATED, _), _) => {}
-            ((SASL, _), Some(password)) => connection.prove_password(password).await?,
-            ((CLEAR_TEXT, _), Some(password)) if !login.needs_scram => {
-                connection.send_password(password).await?;
-            }
-            ((MD5, salt), Some(password)) if !login.needs_scram => {
-                let salt = *salt.first_chunk::<4>().ok_or(Malformed)?;
-                let hash = md5_hash(login.user.as_bytes(), password.as_bytes(), salt);
-                connection.send_password(&hash).await?;
-            }
-            _ => {
-                let methods = match login.needs_scram {
-                    true => "peer or scram-sha-256",
-                    false => "trust, peer, a certificate or the given password",
-                };
-                let why = format!(
-                    "a replication connection can authenticate only with {methods}, but the server asks for \
-                     another method; change its pg_hba.conf"
-                );
-                return Err(Error::permanent("CONNECTION", why));
-            }
-        }
-        connection.read_until(b'Z').await?;
-        Ok(connection)
+        })
     }
 
     /// Makes [`Connection::start`] read from `publication`, which was created for a tenant move.
@@ -223,45 +158,6 @@ impl Connection {
     /// Runs a statement or a replication command, and discards its rows.
     pub(crate) async fn execute(&mut self, sql: &str) -> Result<(), Error> {
         self.query(sql, b'Z').await.map(drop)
-    }
-
-    async fn send_password(&mut self, password: &str) -> Result<(), Error> {
-        let mut message = BytesMut::new();
-        frontend::password_message(password.as_bytes(), &mut message).map_err(lost)?;
-        self.send(&message).await?;
-        self.expect(AUTHENTICATED).await.map(drop)
-    }
-
-    /// Runs the SCRAM-SHA-256 exchange, in which the server also proves that it knows the password.
-    async fn prove_password(&mut self, password: &str) -> Result<(), Error> {
-        let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
-        let mut message = BytesMut::new();
-        frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut message).map_err(lost)?;
-        self.send(&message.split()).await?;
-        scram.update(&self.expect(SASL_CONTINUE).await?).map_err(lost)?;
-        frontend::sasl_response(scram.message(), &mut message).map_err(lost)?;
-        self.send(&message).await?;
-        scram.finish(&self.expect(SASL_FINAL).await?).map_err(lost)?;
-        self.expect(AUTHENTICATED).await.map(drop)
-    }
-
-    async fn expect(&mut self, kind: u32) -> Result<Bytes, Error> {
-        match self.authentication().await? {
-            (found, data) if found == kind => Ok(data),
-            _ => Err(Malformed.into()),
-        }
-    }
-
-    /// Reads the next authentication message, and returns its type code and its data.
-    async fn authentication(&mut self) -> Result<(u32, Bytes), Error> {
-        loop {
-            match self.frame()? {
-                Some((b'R', mut body)) if body.len() >= 4 => return Ok((body.get_u32(), body)),
-                Some((b'R', _)) => return Err(Malformed.into()),
-                Some(_) => {}
-                None => self.read().await?,
-            }
-        }
     }
 
     /// Creates a slot. Returns its start LSN, and the name of a snapshot at that LSN. The snapshot can be imported only
@@ -407,11 +303,6 @@ impl Connection {
             match self.frame()? {
                 Some((tag, _)) if tag == until => return Ok(row),
                 Some((b'D', body)) => row = body,
-                Some((b'S', body)) => {
-                    let mut texts =
-                        body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
-                    self.reported.extend(texts.next().zip(texts.next()));
-                }
                 Some(_) => {}
                 None => self.read().await?,
             }
@@ -448,16 +339,26 @@ pub fn row_too_large() -> Error {
 
 /// Converts a server error. Only the SQLSTATE is kept, because the server's message may quote a value from a row.
 fn refusal(fields: &[u8]) -> Error {
-    let mut fields = fields.split(|byte| *byte == 0);
-    let code = fields.find_map(|field| field.strip_prefix(b"C"));
-    let code = String::from_utf8_lossy(code.unwrap_or_default());
-    let advice = match code.as_ref() {
+    let code = startup::field(fields, b'C');
+    let advice = match code.as_str() {
         "53400" => "it has no free replication slot; raise max_replication_slots",
         "53300" => "it has no free connection; raise max_wal_senders, or the database's connection limit",
         _ => "see its log",
     };
     let why = format!("PostgreSQL ended the replication session with SQLSTATE {code}: {advice}");
     Error::retry(&code, why)
+}
+
+fn wrong_method(needs_scram: bool) -> Error {
+    let methods = match needs_scram {
+        true => "peer or scram-sha-256",
+        false => "trust, peer, a certificate or the given password",
+    };
+    let why = format!(
+        "a replication connection can authenticate only with {methods}, but the server asks for another method; change \
+         its pg_hba.conf"
+    );
+    Error::permanent("CONNECTION", why)
 }
 
 fn lost(error: io::Error) -> Error {

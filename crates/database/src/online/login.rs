@@ -19,6 +19,7 @@ use crate::roles::{self, MOVE_ROLE};
 use crate::scram::{is_verifier, quick_verifier, random_password};
 use crate::server::capabilities::Capability;
 use crate::server::settings::SessionSettings;
+use crate::server::time_settings::TimeSettings;
 use crate::server::{self, Statement};
 
 /// How often to check whether terminated sessions have ended. `pg_terminate_backend` can wait for a session to end,
@@ -105,14 +106,24 @@ pub async fn create(
 /// Opens a session as the temporary login. The session parses values in the format that the source's decoder writes,
 /// and ignores the database's timeouts.
 pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, Error> {
+    Ok(server::connect(&with_settings(options)).await?)
+}
+
+/// Like [`connect`], but in the database's time zone, for a session that checks the tenant's constraints or refreshes
+/// its views. The text of its results cannot be compared with another session's.
+pub(super) async fn connect_in_time_zone(options: &PgConnectOptions) -> Result<PgConnection, Error> {
+    let settings = TimeSettings::read(options).await?.with_iso_output();
+    Ok(server::connect(&settings.added_to(with_settings(options))).await?)
+}
+
+fn with_settings(options: &PgConnectOptions) -> PgConnectOptions {
     let own = [
         ("role", "none"),
         // A row security policy must raise an error instead of hiding rows.
         ("row_security", "off"),
         ("synchronous_commit", "on"),
     ];
-    let settings = SessionSettings::peer().with(SETTINGS).with(own);
-    Ok(server::connect(&settings.added_to(options.clone())).await?)
+    SessionSettings::peer().with(SETTINGS).with(own).added_to(options.clone())
 }
 
 /// Changes the login's password, ends its sessions, and logs in.
@@ -121,7 +132,7 @@ pub(super) async fn take_over(side: &SideDatabase<'_>) -> Result<PgConnection, E
     let change = set_password(side, &quick_verifier(&password));
     server.execute_ending_blockers("postgres", &[change]).await?;
     end_sessions(side).await?;
-    connect(&server.bulk_options(side.name(), side.name()).password(&password)).await
+    connect_in_time_zone(&server.bulk_options(side.name(), side.name()).password(&password)).await
 }
 
 /// Terminates the login's sessions, and waits until they have ended.

@@ -132,6 +132,13 @@ pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement
     statements(server, tenant, &server.database(tenant), &listed).await
 }
 
+/// The database's own settings that decide which instant or date a literal stands for.
+pub async fn of_time(server: &Server, database: &str) -> Result<DatabaseSettings, Error> {
+    let mut settings = read(server, CURRENT, database).await?;
+    settings.retain(|name, _| ["timezone", "timezone_abbreviations", "datestyle"].contains(&name.as_str()));
+    Ok(settings)
+}
+
 async fn read(server: &Server, query: &'static str, name: &str) -> Result<DatabaseSettings, Error> {
     let rows: Vec<(String, String)> = sqlx::query_as(query).bind(name).fetch_all(server).await?;
     Ok(rows.into_iter().collect())

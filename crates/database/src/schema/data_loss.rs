@@ -15,6 +15,7 @@ use super::{failure, ledger};
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{Ident, RoleSuffix, quoted, tenants_own};
 use crate::roles::{self, DUMP_ROLE};
+use crate::server::time_settings::connect_as_psql;
 use crate::server::{Server, connect};
 
 /// A check ends after it has found values in this many tables and columns.
@@ -103,7 +104,13 @@ pub async fn preview(
 ) -> Result<Findings, Error> {
     let database = server.database(tenant);
     roles::admit_dump(server, &database).await?;
-    let mut session = connect(&server.bulk_options(DUMP_ROLE, &database)).await.map_err(Error::of_login)?;
+    let options = server.bulk_options(DUMP_ROLE, &database);
+    // What a cast loses depends on the time zone and the date style in which the migration will run.
+    let opened = match removals.iter().any(|removal| matches!(removal, Removal::Cast { .. })) {
+        true => connect_as_psql(options).await,
+        false => connect(&options).await,
+    };
+    let mut session = opened.map_err(Error::of_login)?;
     let schemas: Vec<String> = search_path.iter().map(|schema| quoted(schema)).collect();
     let path = if schemas.is_empty() { "public".to_owned() } else { schemas.join(", ") };
     rows(&mut session, format!("BEGIN READ ONLY; SET LOCAL search_path = {path}")).await?;

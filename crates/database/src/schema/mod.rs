@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_schema::squash::Baseline;
 use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks};
 
@@ -47,8 +48,9 @@ pub struct Channel {
     pub drift_ignore: Vec<String>,
     /// `Some` if the migrations are program code rather than SQL files. The versions then hold no SQL.
     pub templates: Option<templates::Templates>,
-    /// The objects that a database should have at each version. An entry is cached when a drift check first needs it.
-    pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
+    /// The objects that a database should have, by its version and its settings of time. An entry is cached when a
+    /// drift check first needs it.
+    pub expected: Mutex<BTreeMap<(u32, DatabaseSettings), Arc<objects::Expected>>>,
 }
 
 impl Channel {

@@ -21,6 +21,8 @@ pub struct Expected {
     pub of_repeatables: BTreeSet<String>,
     /// The objects that seed files create or change. A seed file runs only once for each tenant.
     pub of_seeds: BTreeSet<String>,
+    /// Whether the files ran in UTC, and read dates with the month first.
+    pub is_of_utc: bool,
 }
 
 /// A database's objects, keyed by kind and name, such as `column public.visits.note`.

@@ -12,7 +12,9 @@ pub(crate) mod own_sessions;
 pub mod settings;
 pub(crate) mod sharing;
 mod stale_backends;
+pub(crate) mod startup;
 pub mod stream;
+pub mod time_settings;
 
 use std::future::poll_fn;
 use std::io;
@@ -38,6 +40,7 @@ use self::facts::Facts;
 use self::fence::Fence;
 use self::settings::{OPTIONAL, SessionSettings};
 use self::sharing::Sharing;
+use self::time_settings::connect_as_psql;
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{self, Ident, RoleSuffix};
 use crate::redact::Names;
@@ -364,7 +367,7 @@ impl Server {
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), self.database(tenant));
         let options = self.connector().options(settings, role.as_str(), database.as_str());
         let options = options.password(password).application_name("reeve-migrate");
-        let mut session = connect(&options).await.map_err(Error::of_login)?;
+        let mut session = connect_as_psql(options).await.map_err(Error::of_login)?;
         self.check_session(&mut session, database.as_str()).await?;
         Ok(session)
     }

@@ -1,12 +1,16 @@
 //! Tests the settings that sessions start with.
 
-use reeve_database::Server;
+use std::time::Duration;
+
+use reeve_database::backup::side::SideDatabase;
 use reeve_database::server::connect;
 use reeve_database::server::connector::{Connector, Transport};
+use reeve_database::server::time_settings::connect_as_psql;
+use reeve_database::{Error, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::fixture::{Account, PROVIDER, Postgres, run};
+use crate::fixture::{ADMIN, Account, PROVIDER, Postgres, run};
 
 /// Passes sessions on to `server`, but makes it refuse `client_connection_check_interval`, as it does on Windows.
 async fn refuse_optional_setting(listener: UnixListener, server: std::path::PathBuf) {
@@ -43,4 +47,41 @@ async fn an_optional_setting_is_sent_only_to_a_server_that_accepts_it() {
         }
     }
     proxy.abort();
+}
+
+as_both_accounts!(migrations_and_loads_run_in_the_tenants_time_zone);
+
+async fn migrations_and_loads_run_in_the_tenants_time_zone(postgres: &Postgres) {
+    let mut tenant = postgres.tenant().await;
+    postgres.as_operator("ALTER SYSTEM SET timezone = 'Asia/Tokyo'").await;
+    postgres.as_operator("ALTER SYSTEM SET log_timezone = 'Pacific/Chatham'").await;
+    postgres.as_operator("SELECT pg_reload_conf()").await;
+    postgres.as_operator(&format!("ALTER DATABASE {} SET datestyle = 'SQL, DMY'", tenant.database())).await;
+    // The server reloads both settings at once, but a session of sqlx shows only the second.
+    let reloaded = reeve_local::until("the reload", Duration::from_secs(60), async || {
+        let shown = run(&mut postgres.operator.control("postgres").await?, "SHOW log_timezone").await?;
+        Ok((shown == ["Pacific/Chatham"]).then_some(()))
+    });
+    reloaded.await.unwrap();
+
+    // The values must also hold after a file has reset its session.
+    let sql = "CREATE TABLE visit (at timestamp); INSERT INTO visit VALUES ('01/02/2020 09:00'); RESET ALL;
+        ALTER TABLE public.visit ALTER at TYPE timestamptz; INSERT INTO public.visit VALUES ('01/02/2020 09:00');";
+    postgres.migrate(&tenant, "V001__visit", sql).await.unwrap();
+    let found = run(&mut postgres.application(&tenant).await, "SELECT at::text FROM visit").await.unwrap();
+    assert_eq!(found, ["2020-02-01 00:00:00+00"; 2]);
+
+    tenant.spec.database_settings.insert("timezone".to_owned(), "America/Lima".to_owned());
+    let name = format!("{}_new_{:016}", tenant.spec.id, 1);
+    let side = SideDatabase::new(&postgres.server, &tenant.spec.id, &name).unwrap();
+    let mut loader = side.create(&tenant.spec).await.unwrap().session().await.unwrap();
+    assert_eq!(run(&mut loader, "SHOW TimeZone").await.unwrap(), ["America/Lima"]);
+}
+
+#[tokio::test]
+async fn a_refused_login_keeps_its_sqlstate_and_message() {
+    let postgres = Postgres::start(Account::Ordinary).await;
+    let options = postgres.server.bulk_options(ADMIN, "postgres").password("wrong");
+    let error = Error::of_login(connect_as_psql(options).await.unwrap_err());
+    assert!(error.code() == "28P01" && error.to_string().contains("password authentication"), "{error}");
 }

@@ -4,9 +4,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use reeve_database::online::server_settings::undo_sqlx_settings;
 use reeve_database::server::connector::{target, through_relay};
 use reeve_database::server::settings::{OPTIONAL, may_refuse_optional};
+use reeve_database::server::time_settings::TimeSettings;
 use reeve_pki::relay::Target;
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow, PgTypeInfo};
@@ -85,7 +85,6 @@ pub(super) async fn run(
         .username(&login.user)
         .password(&login.password)
         .application_name("reeve-query")
-        .extra_float_digits(None)
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
@@ -98,21 +97,18 @@ pub(super) async fn run(
     let connected = connecting.map_err(|_| format!("{host}:{port} does not answer"))?;
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
-    let settings = undo_sqlx_settings(&server, &login.user, &login.password, &login.database);
-    let settings =
-        timeout(CONNECT_TIMEOUT, settings).await.map_err(|_| format!("{host}:{port} does not answer"))?;
-    let settings = settings.map_err(|error| format!("cannot read its time zone: {error}"))?;
     // If the network is down, PostgreSQL's timeout error never arrives. The client therefore has its own timeout.
-    let fetched =
-        timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, settings, statement, rows_max)).await;
+    let fetched = timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, statement, rows_max)).await;
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;
     Ok(rows)
 }
 
-/// Logs in with the optional settings, unless the server has refused them.
+/// Logs in with the tenant's time zone and date style. Adds the optional settings, unless the server has refused them.
 async fn connect(server: &Target, options: PgConnectOptions) -> sqlx::Result<PgConnection> {
     static REFUSING: Mutex<Vec<Target>> = Mutex::new(Vec::new());
+    let settings = TimeSettings::read(&options).await?;
+    let options = settings.added_to(options);
     let refusing = || REFUSING.lock().unwrap_or_else(PoisonError::into_inner);
     let has_refused = refusing().contains(server);
     if !has_refused {
@@ -124,15 +120,7 @@ async fn connect(server: &Target, options: PgConnectOptions) -> sqlx::Result<PgC
     options.connect().await
 }
 
-async fn fetch(
-    connection: &mut PgConnection,
-    settings: Vec<String>,
-    statement: &str,
-    rows_max: usize,
-) -> Result<Rows, String> {
-    for setting in settings {
-        sqlx::raw_sql(AssertSqlSafe(setting)).execute(&mut *connection).await.map_err(describe)?;
-    }
+async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) -> Result<Rows, String> {
     let secured = sqlx::raw_sql(ROW_SECURITY).fetch_all(&mut *connection).await.map_err(describe)?;
     let has_row_security = !secured.is_empty();
     // Prepare first. That rejects multiple statements, and gives the column names even if there are no rows.

@@ -58,7 +58,7 @@ enum State {
 
 impl Writer {
     pub(super) async fn open(options: PgConnectOptions) -> Result<(Writer, Catalog), Error> {
-        let mut session = login::connect(&options.application_name(APPLICATION_NAME)).await?;
+        let mut session = login::connect_in_time_zone(&options.application_name(APPLICATION_NAME)).await?;
         let is_replica: bool = sqlx::query_scalar(IS_REPLICA).fetch_one(&mut session).await?;
         if !is_replica {
             return Err(Capability::ReplicationRole.missing("applying changes without firing triggers"));

@@ -460,7 +460,7 @@ impl Fleet {
                 role: tenant.role().to_owned(),
                 password: password.clone(),
                 version: tenant.credential_version,
-                server_ca_sha256: Vec::new(),
+                ..Default::default()
             });
         }
         let (version, tenant) = (tenant.credential_version, &tenant.tenant);

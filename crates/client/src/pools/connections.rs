@@ -11,16 +11,24 @@ use sqlx::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Access, Gate, OpenPool, Pools, reset};
+use super::{Access, Gate, OpenPool, Pools, TimeSettings, reset};
 
 /// A Unix socket directory that cannot contain a socket. An attempt to connect there fails at once.
 pub(super) const NO_SERVER: &str = "/dev/null";
+/// Returns whether the server is a standby, and then the settings of the session's role and database, the strongest
+/// first.
+const FIRST_QUERY: &str = "SELECT pg_catalog.pg_is_in_recovery(); \
+    SELECT pg_catalog.unnest(setconfig) FROM pg_catalog.pg_db_role_setting \
+    WHERE setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())) \
+        AND setrole IN (0, (SELECT oid FROM pg_catalog.pg_roles WHERE rolname = session_user)) \
+    ORDER BY setrole DESC, setdatabase DESC";
 
 impl Pools {
     /// Creates a pool that connects on demand. Once `abandoned` is cancelled, the pool stops waiting for its server.
     pub(super) fn lazy(
         &self,
         options: PgConnectOptions,
+        time: Arc<TimeSettings>,
         access: Access,
         abandoned: &CancellationToken,
         gate: &Arc<Gate>,
@@ -28,6 +36,7 @@ impl Pools {
         let (opened, cleaned) = (self.account.tally.clone(), self.account.tally.clone());
         let (on_acquire, on_release) = (abandoned.clone(), abandoned.clone());
         let (for_new, for_idle) = (gate.clone(), gate.clone());
+        let time_of_new = time.clone();
         PgPoolOptions::new()
             .max_connections(self.account.share_size)
             .acquire_timeout(self.limits.patience)
@@ -35,19 +44,14 @@ impl Pools {
             .max_lifetime(self.limits.lifetime_max)
             .after_connect(move |session, _| {
                 opened.session_opened();
-                let gate = for_new.clone();
+                let (gate, time) = (for_new.clone(), time_of_new.clone());
                 Box::pin(async move {
-                    let was_held = gate.is_held();
                     // Wait while the tenant switches to another group. If the tenant has moved, return an error so
                     // that sqlx connects again.
                     if !gate.pass(Instant::now()).await {
                         return Err(sqlx::Error::Protocol("the tenant has left this server".into()));
                     }
-                    match access {
-                        Access::Write => require_primary(session).await,
-                        Access::Read if was_held => session.ping().await,
-                        Access::Read => Ok(()),
-                    }
+                    set_up(session, access, &time).await
                 })
             })
             // Turn off sqlx's own ping, because it cannot be interrupted. `before_acquire` sends the ping instead.
@@ -60,10 +64,10 @@ impl Pools {
                 })
             })
             .after_release(move |session, _| {
-                let (tally, abandoned) = (cleaned.clone(), on_release.clone());
+                let (tally, abandoned, settings) = (cleaned.clone(), on_release.clone(), time.statements());
                 Box::pin(async move {
                     let from = Instant::now();
-                    let is_clean = abandoned.run_until_cancelled(reset::reset(session)).await;
+                    let is_clean = abandoned.run_until_cancelled(reset::reset(session, &settings)).await;
                     tally.resets.took(from.elapsed());
                     Ok(is_clean == Some(true))
                 })
@@ -85,14 +89,17 @@ async fn is_usable(session: &mut PgConnection, age: Duration, gate: &Gate) -> bo
     false
 }
 
-/// Fails if the server is a standby. One check per connection is enough: a primary must restart to become a standby,
-/// and the restart closes the connection.
-async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> {
-    let row = session.fetch_one("SELECT pg_catalog.pg_is_in_recovery()").await?;
-    match row.try_get(0)? {
-        true => Err(sqlx::Error::Protocol("the server is a standby, not the primary".into())),
-        false => Ok(()),
+/// Gives a new session the tenant's time zone. Fails if a session for writes has reached a standby. One check per
+/// connection is enough: a primary must restart to become a standby, and the restart closes the connection.
+async fn set_up(session: &mut PgConnection, access: Access, time: &TimeSettings) -> Result<(), sqlx::Error> {
+    let rows = session.fetch_all(FIRST_QUERY).await?;
+    let (first, rest) = rows.split_first().ok_or(sqlx::Error::RowNotFound)?;
+    let is_standby: bool = first.try_get(0)?;
+    if is_standby && access == Access::Write {
+        return Err(sqlx::Error::Protocol("the server is a standby, not the primary".into()));
     }
+    let overrides = rest.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
+    time.apply(session, &overrides).await
 }
 
 /// Closes a pool whose server may never answer again. The pool's share of the connection budget is released after

@@ -23,6 +23,7 @@ mod standby;
 mod switch;
 #[cfg(test)]
 mod tests;
+mod time_settings;
 
 use std::{
     sync::Arc,
@@ -51,6 +52,7 @@ use self::eviction::WaitReason;
 use self::gate::Gate;
 use self::lru::{Evictable, EvictedPool, PoolLookup};
 use self::standby::StandbyTracker;
+use self::time_settings::TimeSettings;
 use crate::fleet::election::SWITCHING;
 use crate::single_flight::SingleFlight;
 use crate::{Error, Host, Resolution};
@@ -276,12 +278,13 @@ impl Pools {
         let lease = self.held.lease(&resolution.tenant, key.rank);
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
+        let time = Arc::new(TimeSettings::new(&credential));
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Close the tenant's outdated pools. The watch normally does this, but the `Fleet` may run without a watch.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
-        let pool = self.lazy(options, key.target.access, &abandoned, &gate);
+        let pool = self.lazy(options, time, key.target.access, &abandoned, &gate);
         let open = OpenPool {
             pool: pool.clone(),
             share,
@@ -473,7 +476,8 @@ impl Pools {
             .database(resolution.database())
             .username(&credential.role)
             .password(&credential.password)
-            .application_name(&self.application_name);
+            .application_name(&self.application_name)
+            .extra_float_digits(None);
         credential.password.zeroize();
         let relay = relay_port(resolution, &key.host)?;
         Ok(self.pointed(options, resolution, &key.host, relay))

@@ -4,7 +4,7 @@
 //! session. The next caller belongs to the same tenant, but may act for a different user. Statements that sqlx has
 //! prepared are kept, because sqlx continues to use them.
 
-use sqlx::{Column, Executor, PgConnection, Row};
+use sqlx::{AssertSqlSafe, Column, Executor, PgConnection, Row};
 
 use crate::trace::debug;
 
@@ -19,12 +19,13 @@ const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; R
 /// The SQLSTATE for a statement in a failed transaction.
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
-/// Resets a session to its initial state. Returns false if the reset fails. The session must then not be reused.
+/// Resets a session to its initial state, which includes the statements `settings`. Returns false if the reset fails.
+/// The session must then not be reused.
 ///
 /// This function runs in sqlx's `after_release` hook, which must not return an error. After an error, sqlx would shut
 /// down TLS and wait for a reply that the server never sends.
-pub(super) async fn reset(session: &mut PgConnection) -> bool {
-    match clean(session).await {
+pub(super) async fn reset(session: &mut PgConnection, settings: &str) -> bool {
+    match clean(session, settings).await {
         Ok(()) => true,
         Err(error) => {
             debug!(%error, "a connection could not be reset for reuse");
@@ -33,11 +34,12 @@ pub(super) async fn reset(session: &mut PgConnection) -> bool {
     }
 }
 
-async fn clean(session: &mut PgConnection) -> Result<(), sqlx::Error> {
-    let answers = match session.fetch_all(RESET).await {
+async fn clean(session: &mut PgConnection, settings: &str) -> Result<(), sqlx::Error> {
+    let script = || AssertSqlSafe(format!("{RESET}; {settings}"));
+    let answers = match session.fetch_all(script()).await {
         Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(IN_FAILED_TRANSACTION) => {
             session.execute("ROLLBACK").await?;
-            session.fetch_all(RESET).await?
+            session.fetch_all(script()).await?
         }
         answers => answers?,
     };
@@ -45,7 +47,7 @@ async fn clean(session: &mut PgConnection) -> Result<(), sqlx::Error> {
         |row: &&sqlx::postgres::PgRow| row.columns().iter().any(|column| column.name() == "prepared");
     for row in answers.iter().filter(is_name) {
         let name: String = row.try_get(0)?;
-        let statement = sqlx::AssertSqlSafe(format!("DEALLOCATE {name}"));
+        let statement = AssertSqlSafe(format!("DEALLOCATE {name}"));
         session.execute(statement).await?;
     }
     Ok(())

@@ -64,7 +64,7 @@ fn credential(resolution: &Resolution) -> GetCredentialResponse {
         role: resolution.role().to_owned(),
         password: "secret".into(),
         version: resolution.credential_version,
-        server_ca_sha256: Vec::new(),
+        ..Default::default()
     }
 }
 

@@ -5,7 +5,7 @@
 //! one text for all statements with the same meaning, and released clients send no such comment.
 
 /// The complete texts. A server that tracks utility statements also lists those that are not queries.
-const TEXTS: [&str; 20] = [
+const TEXTS: [&str; 18] = [
     // The agent's login probe, and its check of a new password.
     "SELECT $1",
     "SELECT session_user::text, current_database()::text",
@@ -24,14 +24,17 @@ const TEXTS: [&str; 20] = [
     "SELECT quote_ident(name) AS prepared FROM pg_prepared_statements WHERE from_sql",
     "SET LOCAL client_min_messages = warning",
     // The Node and Python clients' settings, and their label for the application's user.
-    "SET DateStyle = ISO",
-    "SET TimeZone = 'UTC'",
     "RESET TimeZone",
     "SELECT pg_catalog.set_config($2, $1, $3)",
     "RESET application_name",
 ];
-/// The beginnings of the longer statements of the agent's login probe and isolation probes.
-const BEGINNINGS: [&str; 3] = [
+/// The beginnings of the statements that are long, or whose values vary.
+const BEGINNINGS: [&str; 6] = [
+    // The clients' time zone and date style.
+    "SELECT pg_catalog.unnest(setconfig) FROM pg_catalog.pg_db_role_setting WHERE",
+    "SET DateStyle = ",
+    "SET TimeZone = ",
+    // The agent's login probe and isolation probes.
     "SELECT max(number) FROM (SELECT number::int, row_number() OVER (ORDER BY number::int) AS place FROM _reeve.",
     "SELECT current_database()::text, (SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()),",
     "SELECT oid::pg_catalog.regprocedure::text FROM pg_catalog.pg_proc WHERE proname IN (",

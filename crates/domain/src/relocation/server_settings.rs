@@ -76,6 +76,12 @@ pub(crate) fn unknown(state: &State, from: &Group, to: &Group) -> Option<String>
     ))
 }
 
+/// The value of a compared setting on the tenant's current server. `None` if it is not known.
+pub fn of_tenant<'a>(state: &'a State, tenant: &Tenant, name: &str) -> Option<&'a str> {
+    let (_, default) = COMPARED.into_iter().find(|(known, _)| *known == name)?;
+    value(state, state.group(&tenant.placement.group).ok()?, name, default)
+}
+
 /// A group's value of a setting. `None` if the agent of an external group has not reported it.
 fn value<'a>(state: &'a State, group: &'a Group, name: &str, default: &'a str) -> Option<&'a str> {
     if state.is_external(&group.name) {

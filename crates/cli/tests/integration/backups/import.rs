@@ -20,11 +20,9 @@ const CONTENTS: &str = r#"SELECT concat_ws('|', (SELECT string_agg(name, ',' ORD
     (SELECT string_agg(body, '') FROM desk."Note; 1"), lo_get(4242), length(lo_get(4000000000)),
     (SELECT last_value FROM desk.author_id_seq), (SELECT count FROM desk.census))"#;
 const EXPECTED: &str = "Jürgen,O'Brien|grün\n\\.\nDROP TABLE author;\t-- x|\\x00ff0d0a|0|2|2";
-/// Reads a row count, the sort order and the database's time zone. The time zone comes from the catalog, because sqlx
-/// sets its own time zone in every session.
-const PROPERTIES: &str = "SELECT concat_ws('|', (SELECT count(*) FROM author), least('Yên', 'Đá'), \
-    (SELECT count(*) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
-        WHERE datname = current_database() AND 'TimeZone=Asia/Ho_Chi_Minh' = ANY (setconfig)))";
+/// Reads a row count, the sort order and the session's time zone.
+const PROPERTIES: &str =
+    "SELECT concat_ws('|', (SELECT count(*) FROM author), least('Yên', 'Đá'), current_setting('TimeZone'))";
 const RUN_AS_OWNER: &str = "CREATE FUNCTION public.run(statement text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER \
     AS $$ BEGIN EXECUTE statement; END $$";
 
@@ -52,7 +50,7 @@ async fn an_imported_database_is_unchanged_by_moves_and_restores() -> Result<()>
         app.expect(command, 0, &[])?;
         if !command.starts_with("tenant delete") {
             expect(&app, "live", CONTENTS, EXPECTED).await.context(command)?;
-            expect(&app, "live", PROPERTIES, "2|Đá|1").await.context(command)?;
+            expect(&app, "live", PROPERTIES, "2|Đá|Asia/Ho_Chi_Minh").await.context(command)?;
             expect(&app, "live", "SELECT lo_unlink(lo_creat(-1))::text", "1").await?;
         }
     }
@@ -121,7 +119,7 @@ async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {
         app.expect(&import(slug, &from), 0, said)?;
         expect(app, slug, CONTENTS, EXPECTED).await?;
     }
-    expect(app, "new", PROPERTIES, "2|Đá|1").await?;
+    expect(app, "new", PROPERTIES, "2|Đá|Asia/Ho_Chi_Minh").await?;
     source.ask("postgres", "DROP DATABASE app WITH (FORCE)").await.map(drop)
 }
 

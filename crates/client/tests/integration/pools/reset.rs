@@ -61,3 +61,29 @@ async fn the_reset_logs_no_warning_and_ends_open_and_failed_transactions() -> Re
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_has_the_tenants_time_zone_also_after_its_reset() -> Result<()> {
+    let server = Server::start(&Cluster::new(), 20).await?;
+    server.populate(1, 1).await?;
+    let settings = "ALTER DATABASE d_0 SET timezone = 'America/Lima'; ALTER DATABASE d_0 SET datestyle = 'SQL, DMY'; \
+        ALTER ROLE tenant_0 SET timezone = 'Asia/Tokyo'";
+    server.superuser().await?.execute(settings).await?;
+    let limits = Limits { connections_per_pool_max: 1, ..Limits::default() };
+    let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
+    feed.list([server.tenant(0, 1)], 9);
+    let tenant = fleet.resolve(&Selector::slug(&slug(0))?).await?;
+    let pool = fleet.pool(&tenant, Access::Write).await?;
+
+    let mut pids = Vec::new();
+    for _ in 0..2 {
+        let mut session = pool.acquire().await?;
+        let row =
+            session.fetch_one("SELECT '01/02/2020 20:00+00'::timestamptz::text, pg_backend_pid()").await?;
+        ensure!(row.get::<&str, _>(0) == "2020-02-02 05:00:00+09", "{row:?}");
+        pids.push(row.get::<i32, _>(1));
+        session.execute("SET TimeZone = 'Europe/Berlin'").await?;
+    }
+    ensure!(pids[0] == pids[1], "the session was not reused");
+    Ok(())
+}

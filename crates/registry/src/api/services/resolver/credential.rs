@@ -7,6 +7,7 @@
 use reeve_domain::access::role::{Action, Role};
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::operation::{self, DesiredChange};
+use reeve_domain::relocation::server_settings;
 use reeve_domain::tenant::credential::{Acknowledge, CredentialRead, NextCredential, Slot};
 use reeve_domain::tenant::resolve::Trust;
 use reeve_domain::{Command, State, Tenant, digest, tenant};
@@ -184,6 +185,7 @@ fn open(
     let aad = credential::aad(&tenant.id, slot, sealed_at);
     let opened = ctx.node.authority.open(sealed, &aad).map_err(|error| cannot_open(&error))?;
     let password = std::str::from_utf8(&opened).map_err(|error| cannot_open(&error))?;
+    let of_server = |name| server_settings::of_tenant(state, tenant, name).unwrap_or_default().to_owned();
     Ok(GetCredentialResponse {
         role: format!("{}_{}", tenant.id, slot.letter()),
         password: password.to_owned(),
@@ -192,6 +194,8 @@ fn open(
             Trust::Provider(None) => Vec::new(),
             trust => root_sha256(trust.pem(state))?.to_vec(),
         },
+        server_time_zone: of_server("timezone"),
+        server_date_style: of_server("datestyle"),
     })
 }
 

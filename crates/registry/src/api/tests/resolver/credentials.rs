@@ -28,6 +28,7 @@ async fn a_password_is_returned_only_after_the_read_is_in_the_audit_log() {
     assert_ne!(a.password, b.password);
     assert!([&a, &b].iter().all(|one| reeve_domain::secret::has_all_classes(&one.password)));
     assert_eq!(a.server_ca_sha256.len(), 32);
+    assert_eq!([a.server_time_zone.as_str(), a.server_date_style.as_str()], ["UTC", "ISO, MDY"]);
     assert_eq!(reason(&service.get_credential(ask("")).await.unwrap_err()), "TENANT_NOT_SERVING");
 
     hand.carry_out(&ONBOARD).await;

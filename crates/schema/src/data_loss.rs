@@ -1,7 +1,7 @@
 //! Finds the statements of a script that drop tables, columns or rows. Access policies use the result.
 
 use crate::lexer::{Class, Lexer, Token};
-use crate::{Migration, Removal, Script};
+use crate::{Migration, Removal, Script, Statement};
 
 /// How many levels of nested string literals are searched for SQL. For example, an `EXECUTE` inside a `DO` has two
 /// levels.
@@ -31,29 +31,40 @@ impl Migration {
 impl Script {
     /// The line and the kind of the first statement that can drop data.
     pub fn data_loss(&self) -> Option<(u32, &'static str)> {
-        // The routines that this script creates and that would drop data if they were called.
-        let mut routines: Vec<(String, &'static str)> = Vec::new();
-        for statement in &self.statements {
-            let words = tokens(&statement.sql);
-            let starts = |choices: &[&str]| is_any(words.first(), choices);
-            let is_routine = words.iter().take(4).any(|word| word.is("function") || word.is("procedure"));
-            if starts(&["create"]) && is_routine {
-                let name =
-                    words.windows(2).find(|pair| pair[1].is("(")).map(|pair| pair[0].value().to_lowercase());
-                routines.extend(name.zip(in_code(&words, DEPTH_MAX)));
-                continue;
-            }
-            let direct = in_code(&words, if starts(&["do"]) { DEPTH_MAX } else { 0 });
-            let called = || {
-                let text = starts(&["do", "select", "with"]).then(|| statement.sql.to_lowercase())?;
-                routines.iter().find(|(name, _)| text.contains(name.as_str())).map(|(_, kind)| *kind)
-            };
-            if let Some(kind) = direct.or_else(called) {
-                return Some((statement.line, kind));
-            }
-        }
-        None
+        first_loss(&self.statements)
     }
+
+    /// Like [`Script::data_loss`], for a channel's first version. The tables that `pg_dump --clean` drops do not count,
+    /// as long as each is checked for rows when the script runs.
+    pub fn data_loss_of_first_version(&self) -> Option<(u32, &'static str)> {
+        let (cleanup, rest) = self.statements.split_at(self.cleanup_length());
+        first_loss(cleanup.iter().filter(|one| one.removes.is_empty()).chain(rest))
+    }
+}
+
+fn first_loss<'a>(statements: impl IntoIterator<Item = &'a Statement>) -> Option<(u32, &'static str)> {
+    // The routines that this script creates and that would drop data if they were called.
+    let mut routines: Vec<(String, &'static str)> = Vec::new();
+    for statement in statements {
+        let words = tokens(&statement.sql);
+        let starts = |choices: &[&str]| is_any(words.first(), choices);
+        let is_routine = words.iter().take(4).any(|word| word.is("function") || word.is("procedure"));
+        if starts(&["create"]) && is_routine {
+            let name =
+                words.windows(2).find(|pair| pair[1].is("(")).map(|pair| pair[0].value().to_lowercase());
+            routines.extend(name.zip(in_code(&words, DEPTH_MAX)));
+            continue;
+        }
+        let direct = in_code(&words, if starts(&["do"]) { DEPTH_MAX } else { 0 });
+        let called = || {
+            let text = starts(&["do", "select", "with"]).then(|| statement.sql.to_lowercase())?;
+            routines.iter().find(|(name, _)| text.contains(name.as_str())).map(|(_, kind)| *kind)
+        };
+        if let Some(kind) = direct.or_else(called) {
+            return Some((statement.line, kind));
+        }
+    }
+    None
 }
 
 fn tokens(text: &str) -> Vec<Token<'_>> {

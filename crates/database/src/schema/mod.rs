@@ -88,6 +88,10 @@ impl Channel {
     /// `PUBLIC` apply to the automatic grants.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
+        let baseline = self.baseline.as_mut().map(|baseline| &mut baseline.migration);
+        for first in self.versions.first_mut().into_iter().chain(baseline) {
+            first.up.expect_new_database();
+        }
         // Prepare the baseline like any other version.
         let baseline = self.baseline.take();
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();

@@ -158,7 +158,7 @@ impl Converter<'_, '_> {
     fn is_cleanup(&self, words: &Words<'_>) -> bool {
         let drops = words.starts("drop") || words.starts("alter") && words.has("drop");
         let is_placeholder =
-            self.lacks_end && self.heading.is_none() && words.starts("create or replace view");
+            self.heading.is_none() && words.starts("create or replace view") && words.has("as select null");
         !self.has_objects && (drops || is_placeholder || words.starts("update pg_catalog . pg_database"))
     }
 

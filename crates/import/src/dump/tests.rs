@@ -149,6 +149,7 @@ fn a_dump_that_was_truncated_anywhere_is_refused() {
 #[test]
 fn statements_without_comments_are_sorted_into_sections() {
     let sql = r#"
+        CREATE OR REPLACE VIEW w AS SELECT NULL::text AS x; DROP VIEW w;
         DROP TABLE old; ALTER TABLE ONLY old DROP CONSTRAINT c; SET standard_conforming_strings = off;
         CREATE TABLE a (x text DEFAULT 'it\'s;'); /* a; comment */ ;
         /* and

@@ -92,6 +92,7 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     of_files(
         state,
         (&push.layout, push.settings.options.as_deref().or(channel.options())),
+        channel.versions.first(),
         versions,
         repeatables,
         accepts,
@@ -110,19 +111,28 @@ pub(super) fn of_channel(
     let versions = numbers.into_iter().filter_map(|number| channel.versions.get(number as usize - 1));
     let repeatables =
         channel.repeatables.iter().filter(|file| repeats || callbacks::phase(&file.name).is_some());
-    of_files(state, (&channel.layout, channel.options()), versions, repeatables, accepts)
+    of_files(
+        state,
+        (&channel.layout, channel.options()),
+        channel.versions.first(),
+        versions,
+        repeatables,
+        accepts,
+    )
 }
 
 fn of_files<'a>(
     state: &State,
     rules: Rules<'_>,
+    first: Option<&Migration>,
     versions: impl Iterator<Item = &'a Migration>,
     repeatables: impl Iterator<Item = &'a Migration>,
     accepts: bool,
 ) -> Losses {
     let all =
         versions.map(|file| (Kind::Version, file)).chain(repeatables.map(|file| (Kind::Repeatable, file)));
-    all.filter_map(|(kind, file)| of_file(state, rules, kind, file, accepts)).collect()
+    let is_first = |file: &Migration| first.is_some_and(|first| first.name == file.name);
+    all.filter_map(|(kind, file)| of_file(state, rules, kind, file, is_first(file), accepts)).collect()
 }
 
 fn of_file(
@@ -130,9 +140,10 @@ fn of_file(
     rules: Rules<'_>,
     kind: Kind,
     migration: &Migration,
+    is_first: bool,
     accepts: bool,
 ) -> Option<String> {
-    let key = digest::of(&(rules, kind == Kind::Version, migration, accepts));
+    let key = digest::of(&(rules, kind == Kind::Version, migration, is_first, accepts));
     if let Some(known) = FOUND.lock().get(&key) {
         return known.clone();
     }
@@ -140,11 +151,11 @@ fn of_file(
     // Chunks can be missing or empty only in the dry run of a push. A real push is refused if a chunk is missing.
     stored(state, &migration.file)?;
     let found = match parse(state, rules, kind, migration, None) {
-        Some(parsed) => parsed
-            .up
-            .data_loss()
-            .or_else(|| parsed.accepted_loss(accepts))
-            .map(|(line, what)| format!("{path}:{line}: {what}{}", objects(&parsed.up.drops()))),
+        Some(parsed) => {
+            let loss = if is_first { parsed.up.data_loss_of_first_version() } else { parsed.up.data_loss() };
+            let loss = loss.or_else(|| parsed.accepted_loss(accepts));
+            loss.map(|(line, what)| format!("{path}:{line}: {what}{}", objects(&parsed.up.drops())))
+        }
         None => Some(format!("{path}: too large or malformed to be checked")),
     };
     let mut cache = FOUND.lock();

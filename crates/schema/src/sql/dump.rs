@@ -5,6 +5,7 @@ use std::ops::Range;
 use memchr::memmem;
 
 use super::RoleNote;
+use super::cleanup::is_cleanup;
 use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
 use crate::file::newlines;
@@ -69,10 +70,7 @@ impl Dump {
         }
         // The statements of `--clean` are not skipped, because a later migration may be a dump that replaces objects.
         // In an empty database many of them fail, and psql ignores those errors too.
-        let cleans = self.clean_lines.contains(&statement.line)
-            && (words.starts(&["drop"])
-                || words.starts(&["create", "or", "replace", "view"])
-                || (words.starts(&["alter"]) && words.has(&["drop"])));
+        let cleans = self.clean_lines.contains(&statement.line) && is_cleanup(words);
         if cleans || is_privilege_on_statistics(words) { Treatment::MayFail } else { Treatment::AsWritten }
     }
 }
@@ -86,7 +84,11 @@ fn on_database(words: KeywordMatcher<'_>) -> Option<Treatment> {
         words.has(&["set"]).then_some(RoleNote::SetsDatabase)
     } else if is_privilege || (words.starts(&["alter", "role"]) && words.has(&["in", "database"])) {
         Some(RoleNote::Skipped)
-    } else if words.starts(&["drop", "database"]) || words.starts(&["comment", "on", "database"]) {
+    } else if words.starts(&["drop", "database"])
+        || words.starts(&["comment", "on", "database"])
+        // `--clean` writes this before it drops a template database.
+        || words.starts(&["update", "pg_catalog", ".", "pg_database"])
+    {
         None
     } else {
         return None;

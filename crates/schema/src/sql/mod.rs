@@ -1,5 +1,6 @@
 //! Turns SQL text into the statements that the agent sends one by one.
 
+mod cleanup;
 mod column_options;
 mod drops;
 mod dump;

@@ -10,11 +10,20 @@ const DUMPS: [(&str, &str); 3] = [
     ("sessions", include_str!("../../../../schema/tests/dumps/18-clean-session-authorization.sql")),
     ("schemas", include_str!("../../../../schema/tests/dumps/18-clean-if-exists-schemas.sql")),
 ];
+/// A dump with `--clean`, whose extension only a superuser can create or drop.
+const WITHOUT_COMMENTS: &str = "DROP TABLE IF EXISTS public.invoice;
+    DROP EXTENSION IF EXISTS moddatetime;
+    DROP SCHEMA IF EXISTS tools;
+    CREATE SCHEMA tools;
+    CREATE EXTENSION IF NOT EXISTS moddatetime WITH SCHEMA tools;
+    CREATE TABLE public.invoice (id bigint PRIMARY KEY, changed timestamp);";
 const REFERENCE: &str = include_str!("../../../../../docs/reference/privileges.md");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dumps_push_roles_are_explained_and_the_application_creates_partitions() -> Result<()> {
-    let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
+    let builder = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct();
+    let allowed = r#"["plpgsql", "uuid-ossp", "moddatetime"]"#;
+    let fleet = builder.agent_env("REEVE_AGENT_ISOLATION__EXTENSIONS", allowed).start().await?;
     all_of([
         dumps_give_working_tenants(&fleet).await.context("dumps"),
         messages_name_the_remedy(&fleet).await.context("messages"),
@@ -33,7 +42,9 @@ async fn dumps_give_working_tenants(fleet: &Fleet) -> Result<()> {
         let sql = "INSERT INTO care.ward VALUES (1, 'east'); SELECT name FROM care.named";
         ensure!(app.as_application(name, sql).await? == "east");
     }
-    Ok(())
+    let app = Channel::new(fleet, "cleaned", &[("1_structure.sql", WITHOUT_COMMENTS)]).await?;
+    app.create("cleaned")?;
+    app.expect_sql("cleaned", "SELECT count(*) FROM pg_extension WHERE extname = 'moddatetime'", "1").await
 }
 
 async fn messages_name_the_remedy(fleet: &Fleet) -> Result<()> {

@@ -99,7 +99,7 @@ pub const VERBS: &[Verb] = &[
         Kind::OtherSettings,
     ]),
     verb("tenant adopt", Changes, LIST).reason(),
-    verb("tenant seal", Destroys, LIST).reason(),
+    verb("tenant seal", Destroys, LIST).reason().accepts(&[Kind::OldLoginInUse]),
     verb("tenant release", Destroys, LIST).reason(),
     verb("tenant copies", Reads, NAMED_LIST),
     verb("tenant expire", Destroys, ITEM).reason(),

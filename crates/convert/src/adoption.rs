@@ -3,9 +3,11 @@
 use reeve_domain::State;
 use reeve_domain::tenant::adoption::Adoption;
 use reeve_domain::tenant::adoption::adopt::{NAME_BYTES_MAX, TakenOver};
+use reeve_domain::tenant::adoption::watch::Sighting;
 use reeve_domain::tenant::{CLAIMS_MAX, Class, database_settings, locale};
 use reeve_domain::values::{Name, Slug};
 
+use crate::history::stamp;
 use crate::step_input::{CHECKSUM_BYTES_MAX, LATER_VERSIONS_MAX};
 use crate::tenant::{CONNECTIONS_DEFAULT, allowed_regions_from_wire};
 use crate::text::plain;
@@ -105,6 +107,16 @@ pub fn answer_from_wire(mut answer: v1::AdoptionAnswer) -> v1::AdoptionAnswer {
         *text = plain(text);
     }
     answer
+}
+
+/// Reads what an agent knows of an old login.
+pub fn sighting_from_wire(login: &v1::OldLogin) -> Sighting {
+    Sighting {
+        role: login.role.clone(),
+        last_seen: stamp(login.last_seen_time),
+        watch_start: stamp(login.watch_start_time),
+        last_unknown: stamp(login.unknown_session_time),
+    }
 }
 
 /// Reads the result of `take_over_database`. A locale or a setting that a copy could not get is left out.

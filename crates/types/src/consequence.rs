@@ -57,6 +57,7 @@ kinds! {
     SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
     OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
+    OldLoginInUse: "old_login_in_use", "force", "An adopted database refuses an old login that may still be in use";
     QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
     QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
     Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";

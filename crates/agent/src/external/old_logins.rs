@@ -1,12 +1,13 @@
 //! Records when each old login of an unsealed tenant last had a session. PostgreSQL keeps no time of the last login, so
-//! the acting agent samples the sessions once a second. The records are in memory only.
+//! the acting agent samples the sessions once a second. PostgreSQL's count of a database's sessions reveals those that
+//! were shorter, but not their logins. The records are in memory only, so a new agent begins a new watch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_convert::time;
 use reeve_database::Error;
-use reeve_database::adoption::{self, OldLogin};
+use reeve_database::adoption::{self, OldLogin, SessionCounts};
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::Mode;
 use reeve_proto::v1;
@@ -18,11 +19,17 @@ use super::monitor::in_time;
 const PERIOD: Duration = Duration::from_secs(1);
 /// After a longer gap between two samples, the agent cannot claim to have watched without a break.
 const GAP_MAX_MS: u64 = 30_000;
+/// PostgreSQL counts a session within this time after the agent has learned of it, or never.
+const COUNTED_WITHIN_MS: u64 = 5_000;
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the samples have shown, by tenant and role.
+/// What the samples have shown.
 #[derive(Default)]
 pub(super) struct Sightings {
+    /// By tenant and role.
     logins: BTreeMap<(TenantId, String), Sighting>,
+    databases: BTreeMap<TenantId, Database>,
+    /// The time of the last sample. `None` if it failed.
     sampled: Option<Stamp>,
 }
 
@@ -31,6 +38,22 @@ struct Sighting {
     last_seen: Option<Stamp>,
     watch_start: Stamp,
     sessions: u32,
+}
+
+struct Database {
+    counts: SessionCounts,
+    watch_start: Stamp,
+    /// When the count last had a session that was neither seen nor the agent's own.
+    last_unknown: Option<Stamp>,
+    /// How many known sessions PostgreSQL has yet to count, and when the last of them became known.
+    uncounted: (i64, Stamp),
+    /// Whether this is the first sample, during which the agent did not count its own sessions yet.
+    is_first: bool,
+}
+
+struct Sample {
+    logins: Vec<(OldLogin, u32)>,
+    databases: BTreeMap<TenantId, SessionCounts>,
 }
 
 pub(super) async fn run(external: External) {
@@ -47,23 +70,60 @@ pub(super) async fn run(external: External) {
 
 pub(super) async fn sample(external: &External) -> Result<(), Error> {
     let mut sightings = external.0.old_logins.lock().await;
-    let sessions = in_time(adoption::old_sessions(external.observer())).await?;
-    sightings.note(sessions, Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs()));
+    let sample = in_time(read(external)).await.inspect_err(|_| sightings.sampled = None)?;
+    // A login that is refused has no sessions, even if it is still needed.
+    sightings.databases.retain(|tenant, _| !external.admission().is_blocked(tenant));
+    sightings.note(sample, Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs()));
     Ok(())
 }
 
+async fn read(external: &External) -> Result<Sample, Error> {
+    let mut on_reader: BTreeMap<OldLogin, u32> = BTreeMap::new();
+    // The reader's own task notices if it fails, and then stops sending clients there.
+    if let Some(reader) = external.reader().server()
+        && let Ok(Ok(logins)) = tokio::time::timeout(READER_TIMEOUT, adoption::old_sessions(&reader)).await
+    {
+        on_reader.extend(logins);
+    }
+    let databases = adoption::session_counts(external.observer()).await?;
+    let mut logins = adoption::old_sessions(external.observer()).await?;
+    for (login, sessions) in &mut logins {
+        *sessions += on_reader.get(&*login).copied().unwrap_or(0);
+    }
+    Ok(Sample { logins, databases })
+}
+
 impl Sightings {
-    /// Adds a sample, and forgets the logins that it does not list.
-    fn note(&mut self, sample: Vec<(OldLogin, u32)>, now: Stamp) {
+    /// Adds a sample, and forgets the logins and databases that it does not list.
+    fn note(&mut self, sample: Sample, now: Stamp) {
         let is_unbroken = self.sampled.replace(now).is_some_and(|at| now.millis_since(at) <= GAP_MAX_MS);
+        let mut earlier = std::mem::take(&mut self.databases);
+        for (tenant, counts) in sample.databases {
+            // The count starts again after a crash, a reset of the statistics, or a restore.
+            let continues =
+                |known: &Database| known.counts.oid == counts.oid && known.counts.total <= counts.total;
+            let database = match earlier.remove(&tenant).filter(|known| is_unbroken && continues(known)) {
+                Some(known) => known.after(counts, now),
+                None => Database {
+                    counts,
+                    watch_start: now,
+                    last_unknown: None,
+                    uncounted: (0, now),
+                    is_first: true,
+                },
+            };
+            self.databases.insert(tenant, database);
+        }
         let mut earlier = std::mem::take(&mut self.logins);
-        for (login, sessions) in sample {
+        for (login, sessions) in sample.logins {
+            let database_start =
+                self.databases.get(&login.tenant).map_or(now, |database| database.watch_start);
             let key = (login.tenant, login.role);
             let known = earlier.remove(&key);
             let sighting = Sighting {
                 is_administrator: login.is_administrator,
                 last_seen: (sessions > 0).then_some(now).or(known.as_ref().and_then(|known| known.last_seen)),
-                watch_start: known.filter(|_| is_unbroken).map_or(now, |known| known.watch_start),
+                watch_start: known.map_or(now, |known| known.watch_start.max(database_start)),
                 sessions,
             };
             self.logins.insert(key, sighting);
@@ -79,8 +139,30 @@ impl Sightings {
             last_seen_time: sighting.last_seen.map(time::timestamp),
             watch_start_time: Some(time::timestamp(sighting.watch_start)),
             session_count: sighting.sessions,
+            unknown_session_time: self
+                .databases
+                .get(id)
+                .and_then(|one| one.last_unknown)
+                .map(time::timestamp),
         });
         logins.collect()
+    }
+}
+
+impl Database {
+    /// Compares the growth of PostgreSQL's count with the sessions that the agent has seen or opened.
+    fn after(self, counts: SessionCounts, now: Stamp) -> Database {
+        let known = counts.open.difference(&self.counts.open).count() as i64 + counts.own as i64;
+        let (uncounted, since) = self.uncounted;
+        let counted = counts.total - self.counts.total;
+        let left = known - counted + if now.millis_since(since) <= COUNTED_WITHIN_MS { uncounted } else { 0 };
+        Database {
+            counts,
+            watch_start: if left < 0 && self.is_first { now } else { self.watch_start },
+            last_unknown: if left < 0 && !self.is_first { Some(now) } else { self.last_unknown },
+            uncounted: (left.max(0), if known > counted { now } else { since }),
+            is_first: false,
+        }
     }
 }
 
@@ -88,22 +170,59 @@ impl Sightings {
 mod tests {
     use super::*;
 
+    /// Adds a sample at a time in seconds, and returns what is then known of the only login.
+    fn note(sightings: &mut Sightings, at: u64, sessions: u32, counts: SessionCounts) -> v1::OldLogin {
+        let tenant = TenantId::from_random(1);
+        let login = OldLogin { tenant: tenant.clone(), role: "app".to_owned(), is_administrator: false };
+        let sample = Sample { logins: vec![(login, sessions)], databases: [(tenant.clone(), counts)].into() };
+        sightings.note(sample, Stamp(at * 1_000));
+        sightings.list(Some(&tenant)).remove(0)
+    }
+
     #[test]
-    fn the_last_session_is_remembered_and_a_gap_restarts_the_watch() {
-        let (tenant, mut sightings) = (TenantId::from_random(1), Sightings::default());
-        // The time of each sample in seconds, its sessions, and the expected last sighting and start of the watch.
-        for (at, sessions, last_seen, watch_start) in
-            [(10, 0, None, 10), (11, 2, Some(11), 10), (12, 0, Some(11), 10), (100, 0, Some(11), 100)]
-        {
-            let login = OldLogin { tenant: tenant.clone(), role: "app".to_owned(), is_administrator: false };
-            sightings.note(vec![(login, sessions)], Stamp(at * 1_000));
-            let listed = sightings.list(Some(&tenant)).remove(0);
+    fn the_last_session_is_remembered_and_a_break_restarts_the_watch() {
+        let mut sightings = Sightings::default();
+        // The time of each sample, its sessions, PostgreSQL's count, and the expected last sighting and start of the
+        // watch.
+        for (at, sessions, total, last_seen, watch_start) in [
+            (10, 0, 7, None, 10),
+            (11, 2, 7, Some(11), 10),
+            (12, 0, 7, Some(11), 10),
+            (100, 0, 7, Some(11), 100),
+            (101, 0, 0, Some(11), 101),
+            (102, 0, 0, Some(11), 101),
+        ] {
+            let listed = note(&mut sightings, at, sessions, SessionCounts { total, ..Default::default() });
             assert_eq!(listed.session_count, sessions);
             assert_eq!(listed.last_seen_time.map(|time| time.seconds), last_seen, "at {at}");
             assert_eq!(listed.watch_start_time.map(|time| time.seconds), Some(watch_start), "at {at}");
         }
+        sightings.sampled = None;
+        let after_failure = note(&mut sightings, 104, 0, SessionCounts::default());
+        assert_eq!(after_failure.watch_start_time.map(|time| time.seconds), Some(104));
         assert!(sightings.list(Some(&TenantId::from_random(2))).is_empty());
-        sightings.note(Vec::new(), Stamp(101_000));
+        sightings.note(Sample { logins: Vec::new(), databases: BTreeMap::new() }, Stamp(105_000));
         assert!(sightings.list(None).is_empty(), "the tenant was sealed");
+    }
+
+    #[test]
+    fn only_a_session_that_was_neither_seen_nor_the_agents_is_unknown() {
+        let mut sightings = Sightings::default();
+        // The time of each sample, PostgreSQL's count, the open sessions, the agent's own, and the expected result.
+        for (at, total, open, own, unknown) in [
+            (10, 50, vec![1], 0, None),
+            (11, 53, vec![1, 2], 2, None),
+            // PostgreSQL counts this session late.
+            (12, 53, vec![3], 0, None),
+            (13, 54, vec![3], 0, None),
+            (14, 55, vec![3], 0, Some(14)),
+            // PostgreSQL never counts this one, which must not hide a later session.
+            (15, 55, vec![3], 1, Some(14)),
+            (25, 56, vec![3], 0, Some(25)),
+        ] {
+            let counts = SessionCounts { oid: 1, total, open: open.into_iter().collect(), own };
+            let listed = note(&mut sightings, at, 0, counts);
+            assert_eq!(listed.unknown_session_time.map(|time| time.seconds), unknown, "at {at}");
+        }
     }
 }

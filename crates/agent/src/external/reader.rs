@@ -51,6 +51,11 @@ impl Reader {
         Some((server.connector().certified_name(host), *port))
     }
 
+    /// A handle to the reader, while clients may use it.
+    pub(super) fn server(&self) -> Option<Arc<Server>> {
+        self.usable.lock().clone()
+    }
+
     /// Waits until the reader accepts a new password. If `limit` is `None`, checks once and does not wait. Returns
     /// lines for the step's proof.
     pub(crate) async fn wait_for_login(

@@ -1,24 +1,23 @@
 //! The steps that adopt an existing database, seal it, and give it back.
 
-use std::time::{Duration, SystemTime};
-
+use reeve_convert::adoption::sighting_from_wire;
 use reeve_database::Error;
 use reeve_database::adoption::{self, Request};
 use reeve_database::roles::migrator;
 use reeve_database::schema::baseline;
+use reeve_domain::Stamp;
 use reeve_domain::machine::operation::Goal;
+use reeve_domain::tenant::adoption::watch::{self, Sighting};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
-use reeve_proto::v1::{self, OldLogin};
 
 use super::migrate::{channel, checksum};
 use super::{Context, migration_role};
 use crate::external::External;
 
 const IN_USE: &str = "OLD_LOGIN_IN_USE";
-/// An old login is in use if it had a session within this time.
-const IN_USE_FOR: Duration = Duration::from_secs(300);
 
 pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
     let Some(Input::TakeOverDatabase(order)) = context.input else {
@@ -95,7 +94,9 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
     };
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     let mut in_use = external(context)?.old_logins(Some(tenant)).await?;
-    in_use.retain(is_in_use);
+    let now = Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs());
+    let watched: Vec<Sighting> = in_use.iter().map(sighting_from_wire).collect();
+    in_use.retain(|login| sighting_from_wire(login).is_in_use(now));
     if let Some(login) = in_use.iter().find(|login| login.administrator) {
         let why = format!(
             "the old login {} was in use within the last five minutes, and sealing cannot refuse an administrator; \
@@ -104,13 +105,8 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
         );
         return Err(Error::permanent(IN_USE, why));
     }
-    if let Some(login) = in_use.first().filter(|_| !order.force) {
-        let why = format!(
-            "the old login {} was in use within the last five minutes; give the application the tenant's own login \
-             first, or add --force",
-            login.role
-        );
-        return Err(Error::permanent(IN_USE, why));
+    if let Some(why) = watch::doubt(&watched, now).filter(|_| !order.force) {
+        return Err(Error::permanent(IN_USE, format!("{why}; wait, or add --force")));
     }
     adoption::catch_up(server, tenant, context.progress).await?;
     let logins = adoption::seal(server, tenant).await?;
@@ -130,11 +126,6 @@ pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Er
         }
         _ => Ok(()),
     }
-}
-
-fn is_in_use(login: &OldLogin) -> bool {
-    let seen = login.last_seen_time.and_then(|time| SystemTime::try_from(time).ok());
-    seen.is_some_and(|seen| seen.elapsed().unwrap_or_default() < IN_USE_FOR)
 }
 
 fn external<'a>(context: &Context<'a>) -> Result<&'a External, Error> {

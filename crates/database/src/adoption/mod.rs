@@ -13,6 +13,7 @@
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
 //! | `logins` | Lists the old logins, and seals the database |
+//! | `session_counts` | Counts the sessions of unsealed databases |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
@@ -26,6 +27,7 @@ mod release;
 mod renaming;
 mod restore;
 mod review;
+mod session_counts;
 mod survey;
 mod take_over;
 
@@ -34,6 +36,7 @@ pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, sea
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};
+pub use self::session_counts::{SessionCounts, session_counts};
 pub use self::survey::databases;
 pub use self::take_over::{Kept, take_over};
 

@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::progress::Progress;
 use crate::roles::DUMP_ROLE;
 use crate::server::capabilities::Capability;
+use crate::server::own_sessions;
 use crate::server::settings::SessionSettings;
 use crate::server::{BULK_LOCK_TIMEOUT, Server, bugs, connect};
 
@@ -106,6 +107,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
     let settings = server.with_optional(SessionSettings::unprivileged(server.connector().major));
     command.env("PGOPTIONS", settings.text());
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
+    own_sessions::note(database);
     Ok((program, stdout))
 }
 

@@ -474,8 +474,8 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "OLD_LOGIN_IN_USE",
-        "The tenant was not sealed, because an old login has used its database in the last five minutes.",
-        "Move that client to the tenant's own login. `reeve tenant seal --dry-run` shows when each login was last used.",
+        "The tenant was not sealed, because its old logins are not known to have been unused for five minutes.",
+        "Move their clients to the tenant's own login, and wait. `reeve tenant seal --dry-run` shows how long.",
     ),
     (
         "ADOPTED_DATABASE",

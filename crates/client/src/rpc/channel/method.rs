@@ -116,7 +116,7 @@ fn describe(rpc: &Signature) -> Method {
         }
         // The registry waits for the agents of one or more groups.
         false if name == "GetAdvice" => Some(TRANSFER_TIMEOUT),
-        false if begins(&["ListServerDatabases", "GetAdoptionPlans", "ListOldLogins"]) => {
+        false if begins(&["ListServerDatabases", "GetAdoptionPlans", "ListOldLogins", "SealTenant"]) => {
             Some(TRANSFER_TIMEOUT)
         }
         false if begins(&["GetErrorCounts", "GetRolloutErrors"]) => Some(TRANSFER_TIMEOUT),

@@ -9,6 +9,7 @@
 pub mod adopt;
 pub mod release;
 pub mod seal;
+pub mod watch;
 
 use serde::{Deserialize, Serialize};
 

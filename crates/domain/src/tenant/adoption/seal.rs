@@ -17,7 +17,7 @@ use crate::tenant::isolation;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// Seals although an old login is in use.
+    /// Seals although an old login may be in use.
     pub force: bool,
     pub turn: SchedulingOptions,
 }

@@ -323,7 +323,8 @@ impl TenantService for TenantHandler {
         &self,
         request: Request<v1::SealTenantRequest>,
     ) -> Result<Response<v1::SealTenantResponse>, Status> {
-        let (call, wire) = self.ctx.admit(request)?;
+        let (mut call, wire) = self.ctx.admit(request)?;
+        call.accept_if(Kind::OldLoginInUse, wire.force);
         adoption::seal(self, &call, &wire).await.map(Response::new)
     }
 

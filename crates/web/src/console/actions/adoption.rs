@@ -6,7 +6,6 @@ use tonic::Status;
 
 use super::tenant::about;
 use super::{Attempt, Change, Dialog, Outcome, arguments};
-use crate::console::form::Field;
 use crate::console::pages::tenant::{self, adoption};
 use crate::console::visit::Visit;
 
@@ -21,26 +20,18 @@ impl Change for Seal {
             "Database {} refuses its old logins, and their sessions end. Only a release admits them again.",
             &[adoption::database(&tenant)],
         );
-        let choices = vec![
-            ("no".to_owned(), visit.t("Do not seal the tenant")),
-            ("yes".to_owned(), visit.t("Seal the tenant anyway")),
-        ];
-        let label = visit.t("If an old login was seen in the last five minutes");
         Ok(Dialog {
-            fields: vec![Field::select("force", label, visit.field_or("force", "no"), choices)],
             name_to_type: Some(tenant.slug.clone()),
             ..about(&tenant, title, effect, visit.t("Seal"))
         })
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
-        let force = visit.field("force") == "yes";
-        let mut command = arguments(&["tenant", "seal", visit.target()], &[]);
-        command.extend(force.then(|| "--force".to_owned()));
+        let command = arguments(&["tenant", "seal", visit.target()], &[]);
         let request = v1::SealTenantRequest {
             request_id: attempt.request_id,
             tenant: attempt.subject,
-            force,
+            force: false,
             validate_only: attempt.validate_only,
             turn: None,
         };

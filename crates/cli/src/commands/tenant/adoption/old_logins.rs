@@ -1,13 +1,13 @@
 //! The logins from before an adoption that can still connect to a tenant's database.
 
 use reeve_client::v1;
+use reeve_convert::adoption::sighting_from_wire;
+use reeve_domain::Stamp;
+use reeve_domain::tenant::adoption::watch::Sighting;
 use serde::Serialize;
 
 use crate::output::{time, to_the_second};
 use crate::session::Session;
-
-/// The agent refuses to seal a tenant if it has seen an old login this recently.
-const IN_USE_SECONDS: i64 = 5 * 60;
 
 /// The adoption of a tenant's database.
 #[derive(Clone, Debug, Serialize)]
@@ -33,6 +33,8 @@ pub struct OldLogin {
     pub last_seen_time: String,
     pub watch_start_time: String,
     pub in_use: bool,
+    #[serde(skip)]
+    pub sighting: Sighting,
 }
 
 /// The agents' answers, or why the registry could not be asked.
@@ -77,15 +79,16 @@ impl Adoption {
 }
 
 impl OldLogin {
-    fn new(login: &v1::OldLogin, now_seconds: i64) -> OldLogin {
-        let is_recent = login.last_seen_time.is_some_and(|seen| now_seconds - seen.seconds < IN_USE_SECONDS);
+    fn new(login: &v1::OldLogin, now: Stamp) -> OldLogin {
+        let sighting = sighting_from_wire(login);
         OldLogin {
             role: login.role.clone(),
             administrator: login.administrator,
             sessions: login.session_count,
             last_seen_time: time(login.last_seen_time),
             watch_start_time: time(login.watch_start_time),
-            in_use: is_recent || login.session_count > 0,
+            in_use: sighting.is_in_use(now) || login.session_count > 0,
+            sighting,
         }
     }
 
@@ -133,10 +136,14 @@ impl Answers {
         if let Some(why) = answer.groups_not_checked.get(group) {
             return Err(why.clone());
         }
-        let now = jiff::Timestamp::now().as_second();
+        let now = now();
         let own = answer.old_logins.iter().filter(|login| login.tenant_id == tenant.id);
         Ok(own.map(|login| OldLogin::new(login, now)).collect())
     }
+}
+
+pub(super) fn now() -> Stamp {
+    Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs())
 }
 
 #[cfg(test)]
@@ -154,7 +161,7 @@ mod tests {
         ] {
             let wire =
                 v1::OldLogin { session_count, last_seen_time, watch_start_time: at(0), ..Default::default() };
-            let login = OldLogin::new(&wire, 600);
+            let login = OldLogin::new(&wire, Stamp(600_000));
             assert_eq!((login.in_use, login.last_seen().as_str()), (in_use, text));
         }
     }

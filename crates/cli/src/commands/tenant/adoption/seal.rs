@@ -2,10 +2,12 @@
 
 use clap::Args;
 use reeve_client::v1;
+use reeve_domain::consequence::{Consequence, Kind};
+use reeve_domain::tenant::adoption::watch::{self, Sighting};
 
 use super::Targets;
 use super::batch::{self, Request};
-use super::old_logins::{Answers, OldLogin};
+use super::old_logins::{Answers, OldLogin, now};
 use super::report::{self, Outcome, Row, Words};
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::SchedulingArgs;
@@ -19,8 +21,8 @@ const HELP: &str = "Examples:
   reeve tenant seal acme globex
   reeve tenant seal --channel app --force
 
-The dry run shows each old login, and when it was last seen. A tenant is left out if an old login has used it in the \
-last five minutes. Only `reeve tenant release` admits the old logins again.";
+The dry run shows each old login, and when it was last seen. A tenant is left out until its old logins have been \
+watched for five minutes, and have had no session in that time. Only `reeve tenant release` admits the old logins again.";
 
 /// Refuse the logins from before an adoption, and end their sessions
 #[derive(Debug, Args)]
@@ -28,7 +30,7 @@ last five minutes. Only `reeve tenant release` admits the old logins again.";
 pub struct Seal {
     #[command(flatten)]
     targets: Targets,
-    /// Seal a tenant although an old login is in use
+    /// Seal a tenant although an old login may be in use
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -44,22 +46,31 @@ pub async fn run(args: Seal, session: &Session) -> Result<(), Failure> {
         _ => "",
     };
     let answers = Answers::fetch(only, session).await;
-    let mut rows = Vec::new();
+    let (mut rows, mut risks) = (Vec::new(), Vec::new());
     for tenant in &tenants {
-        let mut row = Row::of(tenant);
+        let (mut row, mut risk) = (Row::of(tenant), None);
         match &tenant.adoption {
             Some(adoption) if adoption.sealed => row.result = Outcome::Skipped,
-            Some(_) => check(&mut row, answers.of(tenant), args.force),
+            Some(_) => risk = check(&mut row, answers.of(tenant)),
             // The registry gives the reason for its refusal.
             None => {}
         }
+        rows.push(row);
+        risks.push(risk);
+    }
+    // One question covers all tenants. A dry run gets the consequences from the registry.
+    let found: Vec<Consequence> = risks.iter().flatten().cloned().collect();
+    let is_accepted = !args.trial.dry_run && session.check_consequences(&found, false).is_ok();
+    for ((row, risk), tenant) in rows.iter_mut().zip(risks).zip(&tenants) {
         row.request = Some(Request::Seal(v1::SealTenantRequest {
             tenant: tenant.id.clone(),
-            force: args.force,
+            force: args.force || (is_accepted && risk.is_some()),
             turn: args.scheduling.wire(),
             ..Default::default()
         }));
-        rows.push(row);
+        if let Some(risk) = risk.filter(|_| !is_accepted && !args.trial.dry_run) {
+            row.refuse(format!("{} (--{})", risk.description, Kind::OldLoginInUse.flag()));
+        }
     }
     for row in rows.iter_mut().filter(|row| row.result == Outcome::Ready && !args.trial.dry_run) {
         // The operation gives the same warnings, for the time at which it seals.
@@ -69,27 +80,23 @@ pub async fn run(args: Seal, session: &Session) -> Result<(), Failure> {
     sent.and(report::conclude(session, &rows, logins_page(&rows), WORDS, args.trial.dry_run))
 }
 
-/// Refuses a row whose old logins are in use. The agent checks this again when it seals the database.
-fn check(row: &mut Row, logins: Result<Vec<OldLogin>, String>, force: bool) {
+/// Returns the consequence of sealing the row's tenant. Refuses the row if an administrator is in use, because sealing
+/// cannot refuse that login.
+fn check(row: &mut Row, logins: Result<Vec<OldLogin>, String>) -> Option<Consequence> {
     let logins = match logins {
         Ok(logins) => logins,
-        Err(why) => {
-            row.warnings.push(format!("the old logins were not checked: {why}"));
-            return;
-        }
+        Err(why) => return watch::consequence(&row.slug, Err(why.as_str()), now()),
     };
     row.warnings.extend(logins.iter().filter_map(OldLogin::cannot_be_refused));
-    for login in logins.iter().filter(|login| login.in_use) {
-        let in_use = format!("the old login {} was in use in the last five minutes", login.role);
-        if login.administrator {
-            row.refuse(format!("{in_use}; move its clients to the tenant's login"));
-        } else if force {
-            row.warnings.push(in_use);
-        } else {
-            row.refuse(format!("{in_use}; move its clients to the tenant's login, or add --force"));
-        }
+    for login in logins.iter().filter(|login| login.in_use && login.administrator) {
+        row.refuse(format!(
+            "the old login {} was in use in the last five minutes; move its clients to the tenant's login",
+            login.role
+        ));
     }
+    let watched: Vec<Sighting> = logins.iter().map(|login| login.sighting.clone()).collect();
     row.old_logins = Some(logins);
+    watch::consequence(&row.slug, Ok(watched.as_slice()), now()).filter(|_| row.result == Outcome::Ready)
 }
 
 fn logins_page(rows: &[Row]) -> Page {

@@ -52,7 +52,17 @@ async fn databases_are_adopted_sealed_and_released() -> Result<()> {
     is_ended(&mut session).await?;
     is_refused(&team.login(APP, "shop_hue"), NO_CONNECT).await?;
     app.expect("tenant seal hue", 0, &["1 already sealed"])?;
+
+    // No old login has used this database, but it was adopted only a moment ago.
+    app.expect("tenant seal vinh --dry-run", 0, &["of watching are left", "--force"])?;
+    app.expect(
+        "tenant seal vinh",
+        4,
+        &["not been watched for five minutes", "of watching are left", "--force"],
+    )?;
     team.expect(APP, "shop_vinh", "SELECT count(*) FROM patient", "0").await?;
+    // A sample has seen that short session, or else PostgreSQL's count reveals it.
+    app.expect("tenant seal vinh", 4, &["in the last five minutes"])?;
 
     app.expect("tenant release --channel ap", 3, &["there is no channel ap"])?;
     app.expect("tenant release --all --dry-run", 0, &["2 can be released"])?;

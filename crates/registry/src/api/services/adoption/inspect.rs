@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use reeve_convert::{BadField, adoption as convert};
+use reeve_domain::consequence::Consequence;
 use reeve_domain::group::Group;
 use reeve_domain::tenant::adoption::adopt;
+use reeve_domain::tenant::adoption::watch::{self, Sighting};
 use reeve_domain::values::Name;
 use reeve_domain::{State, Tenant, TenantId, digest, schema};
 use reeve_proto::error::{self, Reason};
-use reeve_proto::v1;
+use reeve_proto::{Rpc, v1};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -19,6 +21,7 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::{lookup, parse};
 use crate::api::services::usage::state_if_leader;
+use crate::controllers;
 use crate::policy::{self, RoleGrant};
 
 /// The wait must end within five seconds, which is the timeout of a call forwarded to the leader.
@@ -165,6 +168,26 @@ pub(in crate::api::services) async fn old_logins(
         }
     }
     Ok(response)
+}
+
+/// What sealing this tenant would risk. The agent checks again when it seals the database.
+pub(super) async fn sealing_consequence(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    tenant: &TenantId,
+) -> Option<Consequence> {
+    // Only the question goes to the leader, so a leader of release 0.4 can answer it.
+    let listing = AdmittedCall { rpc: Rpc::TenantListOldLogins, message: None, ..call.clone() };
+    let request = v1::ListOldLoginsRequest { tenant: tenant.to_string() };
+    let (logins, not_checked) = match old_logins(ctx, &listing, &request).await {
+        Ok(list) => (list.old_logins, list.groups_not_checked.into_values().next()),
+        Err(status) => (Vec::new(), Some(status.message().to_owned())),
+    };
+    let logins: Vec<Sighting> = logins.iter().map(convert::sighting_from_wire).collect();
+    let logins = not_checked.as_deref().map_or(Ok(logins.as_slice()), Err);
+    let state = ctx.state();
+    let tenant = state.tenant(tenant).ok().filter(|tenant| state.is_unsealed(tenant))?;
+    watch::consequence(tenant.slug.as_str(), logins, controllers::now(&state))
 }
 
 /// The ids of the unsealed tenants that the caller may see. If `named` is not empty, only that tenant counts.

@@ -3,6 +3,7 @@
 mod inspect;
 
 use reeve_convert as convert;
+use reeve_domain::consequence::Kind;
 use reeve_domain::tenant::adoption::{self, Order};
 use reeve_domain::{Command, OperationId};
 use reeve_proto::v1;
@@ -57,9 +58,15 @@ pub(super) async fn seal(
     let key = ctx.key(call, wire)?;
     let turn = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
+    let force = call.accepts(Kind::OldLoginInUse);
+    // A forced call does not wait for the agent's answer, which could not change the result.
+    let found = match force && !wire.validate_only {
+        true => None,
+        false => inspect::sealing_consequence(ctx, call, &tenant).await,
+    };
     let operation = OperationId::from_random(rand::random());
-    let order = adoption::seal::Start { tenant, operation, force: wire.force, turn };
-    let intent = Intent::new(Command::Adoption(Order::Seal(order))).once(key);
+    let order = adoption::seal::Start { tenant, operation, force, turn };
+    let intent = Intent::new(Command::Adoption(Order::Seal(order))).once(key).with_consequences(found);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let (operation, _) = operation_of(&answered)?;
     Ok(v1::SealTenantResponse { operation: handler.shown_operation(&answered.state, &operation).await? })

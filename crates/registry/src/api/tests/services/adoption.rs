@@ -107,3 +107,23 @@ async fn only_the_old_logins_of_known_unsealed_tenants_are_listed() {
     let (response, _) = tokio::join!(tenants.list_old_logins(request), answer(&node, found));
     assert_eq!(response.unwrap().into_inner().old_logins, [login(&acme)]);
 }
+
+#[tokio::test]
+async fn sealing_is_refused_until_the_old_logins_were_watched_for_a_whole_period() {
+    let (node, _agent, mut tenants) = adopted().await;
+    let acme = node.state().find_tenant("acme").unwrap().id.to_string();
+    let now = crate::controllers::now(&node.state());
+    let watched_for = |millis: u64| {
+        let watch_start_time = Some(reeve_convert::time::timestamp(reeve_domain::Stamp(now.0 - millis)));
+        let login = v1::OldLogin { tenant_id: acme.clone(), watch_start_time, ..Default::default() };
+        v1::AdoptionAnswer { old_logins: vec![login], ..Default::default() }
+    };
+    let request = || v1::SealTenantRequest { request_id: id(), tenant: "acme".into(), ..Default::default() };
+
+    let (response, _) = tokio::join!(tenants.seal_tenant(request()), answer(&node, watched_for(1_000)));
+    let refusal = response.unwrap_err();
+    assert_eq!(reason(&refusal), "CONSEQUENCES_NOT_ACCEPTED");
+    assert!(refusal.message().contains("of watching are left"), "{refusal:?}");
+    let (response, _) = tokio::join!(tenants.seal_tenant(request()), answer(&node, watched_for(300_000)));
+    response.unwrap();
+}

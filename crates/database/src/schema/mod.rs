@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_schema::squash::Baseline;
 use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks};
 
@@ -51,8 +52,9 @@ pub struct Channel {
     pub drift_ignore: Vec<String>,
     /// `Some` if the migrations are program code rather than SQL files. The versions then hold no SQL.
     pub templates: Option<templates::Templates>,
-    /// The objects that a database should have at each version. An entry is cached when a drift check first needs it.
-    pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
+    /// The objects that a database should have, by its version and its settings of time. An entry is cached when a
+    /// drift check first needs it.
+    pub expected: Mutex<BTreeMap<(u32, DatabaseSettings), Arc<objects::Expected>>>,
 }
 
 impl Channel {
@@ -99,6 +101,10 @@ impl Channel {
     /// `PUBLIC` apply to the automatic grants.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
+        let baseline = self.baseline.as_mut().map(|baseline| &mut baseline.migration);
+        for first in self.versions.first_mut().into_iter().chain(baseline) {
+            first.up.expect_new_database();
+        }
         // Prepare the baseline like any other version.
         let baseline = self.baseline.take();
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();

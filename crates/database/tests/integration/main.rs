@@ -42,5 +42,6 @@ mod partitions;
 mod provision;
 mod records;
 mod sequences;
+mod sessions;
 mod shared;
 mod write_blocks;

@@ -25,7 +25,7 @@ impl Ident {
         Ident(format!("{tenant}_read"))
     }
 
-    /// A role without privileges. `pg_hba.conf` allows the members of this role to connect to the tenant's database.
+    /// The role that personal logins join. `pg_hba.conf` allows its members to connect to the tenant's database.
     pub fn admitted(tenant: &TenantId) -> Ident {
         Ident(format!("{tenant}_login"))
     }

@@ -16,7 +16,7 @@ use crate::identifiers::{literal, tenants_own};
 use crate::progress::Progress;
 use crate::provision;
 use crate::schema::ledger::Ledger;
-use crate::schema::privileges::partitions;
+use crate::schema::privileges::{self, partitions};
 use crate::schema::{Channel, baseline};
 use crate::server::Server;
 
@@ -42,6 +42,10 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     };
     let survey = survey(server, &record.database).await?;
     let mut editor = Editor::open(server, &record.database, progress).await?;
+    privileges::create_login_group(server, tenant).await?;
+    for statement in privileges::close_all_rows(&mut editor.session).await? {
+        editor.run("a table with the policy reeve_all_rows", &[statement]).await?;
+    }
     if take_pending(&mut editor, &mut record, &survey).await? {
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);

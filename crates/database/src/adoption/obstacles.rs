@@ -250,7 +250,7 @@ fn of_row_security(
         ));
     }
     let (group, choice) = (renaming.group(), channel.setup.without_policies);
-    let (mut hidden, mut opened) = (Vec::new(), Vec::new());
+    let mut hidden = Vec::new();
     for table in objects.iter().filter(|one| one.has_row_security && !one.is_partition) {
         let own: Vec<&&Object> = policies.iter().filter(|policy| policy.table == table.name).collect();
         let admits = |policy: &&&Object| {
@@ -263,11 +263,6 @@ fn of_row_security(
             Some(WithoutPolicies::Allow) if own.is_empty() && table.forces_row_security => {
                 hidden.push(table.name.clone())
             }
-            Some(WithoutPolicies::Allow)
-                if own.is_empty() && table.access.grants.iter().any(|one| one.to != Grantee::Owner) =>
-            {
-                opened.push(table.name.clone());
-            }
             _ => {}
         }
     }
@@ -276,13 +271,6 @@ fn of_row_security(
             "Row-level security would hide every row of {} from the tenant's logins; add a policy, or choose with \
              `reeve schema push --tables-without-policies`",
             some(hidden)
-        ));
-    }
-    if !opened.is_empty() {
-        obstacles.push(format!(
-            "The channel's --tables-without-policies allow would show {} to roles that see no row now; revoke \
-             their grants, or add a policy",
-            some(opened)
         ));
     }
     obstacles

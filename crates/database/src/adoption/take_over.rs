@@ -55,6 +55,7 @@ pub async fn take_over(
     if !record.renaming.readers.is_empty() {
         privileges::create_reader(server, &tenant.id).await?;
     }
+    privileges::create_login_group(server, &tenant.id).await?;
     let mut memberships = vec![admission::lock(&tenant.id)];
     memberships.extend(record.memberships(server, |role| survey.roles.contains_key(role)));
     server.in_one_transaction("postgres", &memberships).await?;

@@ -41,7 +41,7 @@ use crate::identifiers::Ident;
 use crate::mask::Masker;
 use crate::progress::Progress;
 use crate::schema::audited_tables::{self, AUDIT_ROLE};
-use crate::schema::privileges::{clear_defaults, create_reader};
+use crate::schema::privileges::{clear_defaults, create_login_group, create_reader};
 use crate::schema::{Channel, baseline, extensions};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -353,6 +353,10 @@ impl Restore<'_> {
             || policies.iter().any(|policy| policy.sql.contains(reader.as_str()))
         {
             create_reader(self.server, tenant).await?;
+        }
+        let login_group = Ident::admitted(tenant);
+        if policies.iter().any(|policy| policy.sql.contains(login_group.as_str())) {
+            create_login_group(self.server, tenant).await?;
         }
         let marks_table = |entry: &Entry| entry.kind == "ACL" && entry.create.contains(AUDIT_ROLE);
         if self.is_backup() && script.entries.iter().any(marks_table) {

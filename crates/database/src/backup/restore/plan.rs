@@ -85,7 +85,7 @@ pub(super) fn with_roles_of(tenant: &TenantId, sql: &str) -> String {
     let replace = |piece: &str| {
         let word = piece.trim_end_matches(is_separator);
         match word.split_at_checked(tenant.as_str().len()) {
-            Some((id, "" | "_a" | "_b" | "_ddl" | "_mig" | "_read" | "_former"))
+            Some((id, "" | "_a" | "_b" | "_ddl" | "_mig" | "_read" | "_login" | "_former"))
                 if TenantId::parse(id).is_ok() =>
             {
                 format!("{tenant}{}", &piece[id.len()..])

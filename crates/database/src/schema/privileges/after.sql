@@ -33,13 +33,15 @@ BEGIN
     END IF;
 
     FOR change IN
-        -- The application may only read the migration history tables.
+        -- The application may only read the migration history tables. In an adopted database, old logins share its
+        -- role, so it reads the tool's table only if it could before.
         SELECT format('REVOKE ALL ON %1$s FROM %2$I; GRANT SELECT ON %1$s TO %2$I; GRANT USAGE ON SCHEMA %3$s TO %2$I',
             c.oid::regclass, app, c.relnamespace::regnamespace)
         FROM pg_class c
         WHERE c.oid >= 16384 AND c.relkind = 'r' AND c.relowner = current_user::regrole
             AND (c.relnamespace = '_reeve'::regnamespace OR c.oid = ANY ($history))
-            AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT'))
+            AND (has_table_privilege(app, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE') OR NOT has_table_privilege(app, c.oid, 'SELECT')
+                AND (c.relnamespace = '_reeve'::regnamespace OR to_regrole(app || '_former') IS NULL))
         UNION ALL
         -- In an adopted database, PUBLIC may call new functions. A read-only login must not call one that can write as
         -- the owner, so the application and the old logins take PUBLIC's place.
@@ -67,17 +69,6 @@ BEGIN
         END IF;
     END IF;
     IF state -> 'all_rows' = 'true' OR EXISTS (SELECT FROM pg_policy WHERE polname = 'reeve_all_rows') THEN
-        FOR change IN
-            WITH wanted AS (
-                SELECT c.oid FROM pg_class c
-                WHERE state -> 'all_rows' = 'true' AND c.relrowsecurity AND NOT c.relforcerowsecurity
-                    AND c.relowner = current_user::regrole AND NOT EXISTS (SELECT FROM pg_policy
-                        WHERE polrelid IN (c.oid, pg_partition_root(c.oid)) AND polname <> 'reeve_all_rows')
-                    AND c.oid::regclass::text NOT IN (SELECT jsonb_array_elements_text(had_policies))
-            ), present AS (SELECT polrelid AS oid FROM pg_policy WHERE polname = 'reeve_all_rows')
-            SELECT format('DROP POLICY reeve_all_rows ON %s', oid::regclass) FROM (TABLE present EXCEPT TABLE wanted) AS gone
-            UNION ALL
-            SELECT format('CREATE POLICY reeve_all_rows ON %s USING (true)', oid::regclass) FROM (TABLE wanted EXCEPT TABLE present) AS added
-        LOOP EXECUTE change; END LOOP;
+        FOR change IN SELECT statement FROM ($all_rows) AS changes LOOP EXECUTE change; END LOOP;
     END IF;
 END $reeve$

@@ -4,11 +4,13 @@
 -- made the owner. There are two exceptions, because a refresh would then behave differently. One is a view with a
 -- unique index: the group cannot create the temporary tables that CONCURRENTLY needs. The other is a database with
 -- row-level security, which would apply to the group. _reeve.refresh_materialized_view works in every case.
+-- While old logins share the group role, it gets neither MAINTAIN nor the view.
 DO $reeve$
 DECLARE
     logins name := {this_tenant};
     matview record;
     has_row_security boolean := EXISTS (SELECT FROM pg_class WHERE relrowsecurity);
+    is_shared boolean := to_regrole(logins)::oid IN ($shared_roles);
 BEGIN
     FOR matview IN
         SELECT c.oid::regclass AS name, c.relnamespace::regnamespace AS schema, pg_get_userbyid(c.relowner) AS owner,
@@ -21,8 +23,8 @@ BEGIN
                 EXECUTE format('ALTER MATERIALIZED VIEW %1$s OWNER TO CURRENT_USER; GRANT ALL ON %1$s TO CURRENT_USER', matview.name);
             END IF;
         ELSIF current_setting('server_version_num')::integer >= 170000 THEN
-            EXECUTE format('GRANT MAINTAIN ON %s TO %I', matview.name, logins);
-        ELSIF matview.has_unique_index OR has_row_security OR NOT pg_has_role(logins, 'USAGE') THEN
+            IF NOT is_shared THEN EXECUTE format('GRANT MAINTAIN ON %s TO %I', matview.name, logins); END IF;
+        ELSIF matview.has_unique_index OR has_row_security OR is_shared OR NOT pg_has_role(logins, 'USAGE') THEN
             EXECUTE format('ALTER MATERIALIZED VIEW %s OWNER TO CURRENT_USER', matview.name);
             EXECUTE format('GRANT SELECT ON %s TO %I', matview.name, logins);
         ELSIF matview.owner <> logins THEN

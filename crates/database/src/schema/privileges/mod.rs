@@ -29,6 +29,8 @@ const MISSING: &str = include_str!("missing.sql");
 const MATERIALIZED_VIEWS: &str = include_str!("materialized_views.sql");
 const BEFORE: &str = include_str!("before.sql");
 const AFTER: &str = include_str!("after.sql");
+const ALL_ROWS: &str = include_str!("all_rows.sql");
+const SHARED_ROLES: &str = include_str!("shared_roles.sql");
 const OWNER_LACKS: &str = include_str!("owner_lacks.sql");
 const DEFAULTS: &str = include_str!("defaults.sql");
 const CURRENT: &str = include_str!("current.sql");
@@ -107,6 +109,20 @@ pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<
     server.execute_ending_blockers("postgres", &statements).await
 }
 
+/// Creates the role that the tenant's personal logins join, so that a policy can name it.
+pub(crate) async fn create_login_group(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let create = create_if_missing(Ident::admitted(tenant).as_str(), &joined(server, "NOLOGIN"));
+    server.in_one_transaction("postgres", &[create]).await
+}
+
+/// The statements that drop or narrow the policy `reeve_all_rows` where it shows more than it should. There is one for
+/// each table.
+pub(crate) async fn close_all_rows(session: &mut PgConnection) -> Result<Vec<String>, Error> {
+    let changes = with_this_tenant(ALL_ROWS).replace("$state", STATE);
+    let query = format!("SELECT statement FROM ({changes}) AS changes WHERE NOT adds");
+    Ok(sqlx::query_scalar(sqlx::AssertSqlSafe(query)).fetch_all(session).await?)
+}
+
 /// Makes the privilege changes that `ALTER DEFAULT PRIVILEGES` cannot express. Call it after migration files have run.
 pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Error> {
     run(session, grant_statements(setup)).await
@@ -114,7 +130,7 @@ pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Erro
 
 /// The SQL of [`grant`], to run in an open transaction.
 pub fn grant_statements(setup: &Setup) -> String {
-    let (after, views) = (filled(AFTER, setup), with_this_tenant(MATERIALIZED_VIEWS));
+    let (after, views) = (filled(AFTER, setup), filled(MATERIALIZED_VIEWS, setup));
     let (partitions, reader) = (partitions::close_statement(), reader::grant_statement());
     let mut sql = format!("{OWN_PATH}; {after}; {partitions}; {views}; {reader}");
     sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
@@ -128,7 +144,7 @@ async fn run(session: &mut PgConnection, sql: String) -> Result<(), Error> {
 }
 
 fn filled(sql: &str, setup: &Setup) -> String {
-    with_this_tenant(sql)
+    with_this_tenant(&sql.replace("$all_rows", ALL_ROWS).replace("$shared_roles", SHARED_ROLES))
         .replace("$state", STATE)
         .replace("$owner_lacks", OWNER_LACKS)
         .replace("$history", &history_tables(setup))

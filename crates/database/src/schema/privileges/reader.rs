@@ -1,6 +1,6 @@
 //! Keeps the privileges of a tenant's reader role up to date as migrations change the schema.
 
-use super::STATE;
+use super::{SHARED_ROLES, STATE};
 use crate::server::adopted::{THIS_TENANT, with_this_tenant};
 
 const GRANTS: &str = include_str!("reader_grants.sql");
@@ -18,5 +18,5 @@ pub(crate) fn grant_statement() -> String {
 }
 
 pub(crate) fn grants() -> String {
-    with_this_tenant(GRANTS).replace("$state", STATE)
+    with_this_tenant(&GRANTS.replace("$shared_roles", SHARED_ROLES)).replace("$state", STATE)
 }

@@ -54,7 +54,7 @@ WITH roles AS MATERIALIZED (
     WHERE s.follows_app AND NOT attisdropped AND should <> (attacl @> makeaclitem(s.reader, c.relowner, 'SELECT', false))
     UNION ALL
     SELECT format('GRANT EXECUTE ON ROUTINE %s TO %s', oid::regprocedure, reader::regrole), proowner FROM routines
-    WHERE NOT writes_as_owner AND (follows_app OR NOT prosecdef OR oid IN (
+    WHERE NOT writes_as_owner AND (follows_app OR NOT prosecdef OR reader NOT IN ($shared_roles) AND oid IN (
             SELECT refobjid FROM pg_depend WHERE classid IN ('pg_policy'::regclass, 'pg_rewrite'::regclass)))
         AND has_function_privilege(app, oid, 'EXECUTE') AND NOT has_function_privilege(reader, oid, 'EXECUTE')
     UNION ALL

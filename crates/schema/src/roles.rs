@@ -66,6 +66,12 @@ impl RoleMap {
         Arc::make_mut(&mut self.names).entry(name.to_owned()).or_insert(role);
     }
 
+    /// This map, with a name mapped to `role` even if it is mapped already.
+    pub fn with(mut self, name: &str, role: Role) -> RoleMap {
+        Arc::make_mut(&mut self.names).insert(name.to_owned(), role);
+        self
+    }
+
     pub fn get(&self, name: &str) -> Option<Role> {
         let of_supabase = match name {
             "postgres" | "supabase_admin" => Some(Role::Owner),

@@ -124,9 +124,14 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
 
 /// Before a step that reads or changes all of a tenant's objects, takes over those that an old login has created.
 pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    if let Some(Input::ChangeSchema(order)) = context.input.filter(|_| server.is_adopted(tenant)) {
+        let (channel, versions) = (channel(context).await?, (order.current_version, order.target_version));
+        adoption::check_files(server, tenant, &channel, versions).await?;
+    }
     match goal {
         Goal::TakeBackup | Goal::ExportDatabase | Goal::ChangeSchema | Goal::RunCommand => {
-            adoption::catch_up(context.hosting.server(), &context.tenant.id, context.progress).await
+            adoption::catch_up(server, tenant, context.progress).await
         }
         _ => Ok(()),
     }

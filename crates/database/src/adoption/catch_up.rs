@@ -7,6 +7,7 @@ use reeve_schema::roles::TENANT;
 use sqlx::PgConnection;
 
 use super::apply::{Editor, GONE};
+use super::gains::Gains;
 use super::logins::enlist;
 use super::record::Record;
 use super::review::some;
@@ -53,9 +54,11 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     }
     // Otherwise a later migration's REVOKE from a mapped role would miss these grants.
     let is_ours = |owner: &str| record.renaming.is_tenants(owner);
+    let gains = Gains::new(&record.renaming, &survey);
     editor
         .change_each(|one| {
-            (one.is_content() && is_ours(&one.access.owner)).then(|| record.renaming.remap(one))
+            (one.is_content() && is_ours(&one.access.owner))
+                .then(|| gains.avoid(one, record.renaming.remap(one)))
         })
         .await?;
     editor.run("the large objects", &[SHARE_LARGE_OBJECTS.replace("$group", &literal(tenant.as_str()))]).await

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `survey`, `objects` | Read the database, its objects and the server's roles |
 //! | `renaming` | Decides which role replaces which, in both directions |
+//! | `gains` | Finds what an old login would gain from the roles that are mapped with its own |
 //! | `review`, `obstacles`, `history` | Find the obstacles, and describe the changes |
 //! | `record` | Keeps the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
@@ -17,6 +18,7 @@
 
 mod apply;
 mod catch_up;
+mod gains;
 mod history;
 mod logins;
 mod objects;
@@ -30,6 +32,7 @@ mod survey;
 mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history, follow_history_for_release};
+pub use self::gains::check_files;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};

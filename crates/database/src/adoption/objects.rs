@@ -53,6 +53,7 @@ pub(super) struct Object {
     pub follows_table: bool,
     pub is_partition: bool,
     pub has_row_security: bool,
+    /// For a policy, whether its table does.
     pub forces_row_security: bool,
     /// A `SECURITY DEFINER` routine.
     pub runs_as_owner: bool,

@@ -71,6 +71,7 @@ WHERE i.identity IS NOT NULL
 UNION ALL
 SELECT json_build_object('kind', 'policy', 'keyword', 'POLICY', 'name', format('%I ON %s', polname, polrelid::regclass),
     'table', polrelid::regclass::text, 'is_permissive', polpermissive,
+    'forces_row_security', (SELECT relrowsecurity AND relforcerowsecurity FROM pg_class WHERE oid = polrelid),
     'access', json_build_object('owner', '', 'grants', (SELECT json_agg(json_build_object('privilege', '', 'to',
         CASE role WHEN 0 THEN '"public"' ELSE json_build_object('role', pg_get_userbyid(role)) END)) FROM unnest(polroles) AS role)))::text
 FROM pg_policy JOIN listed o ON (o.kind, o.id) = ('table', polrelid)

@@ -6,6 +6,7 @@ use reeve_schema::WithoutPolicies;
 use reeve_schema::roles::flag;
 use sqlx::PgConnection;
 
+use super::gains::Gains;
 use super::objects::{Grant, Grantee, Kind, Object};
 use super::renaming::{DATABASE_OWNER, READ_AND_WRITE, stand_ins};
 use super::review::{Found, Request, some};
@@ -47,6 +48,7 @@ pub(super) async fn find(
 ) -> Result<Vec<String>, Error> {
     let mut obstacles = of_owners(server, found);
     obstacles.extend(of_members(server, found));
+    obstacles.extend(of_gains(found));
     obstacles.extend(of_privileged_owners(request, found));
     obstacles.extend(of_row_security(server, request, found));
     obstacles.extend(of_search_path(request, found));
@@ -140,8 +142,8 @@ fn would_gain(role: &str, object: &Object) -> bool {
     }
 }
 
-/// Each old role must keep its privileges through a membership, and get no others.
-fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> Vec<String> {
+/// Each old role must keep its privileges through a membership, and no other login may come in with it.
+fn of_members(server: &Server, Found { survey, renaming, .. }: &Found) -> Vec<String> {
     let mut obstacles = Vec::new();
     if server.connector().major < 16 {
         let members = renaming.members.values().flatten();
@@ -165,17 +167,6 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
             ));
         }
     }
-    for roles in [&renaming.applications, &renaming.readers] {
-        let roles: Vec<&String> = renaming.grantees(roles).collect();
-        let differ = |object: &Object| {
-            object.is_content()
-                && BTreeSet::from_iter(roles.iter().map(|role| object.access.privileges_of(role))).len() > 1
-        };
-        if objects.iter().any(differ) {
-            let names = some(roles.iter().map(|role| (*role).clone()));
-            obstacles.push(format!("The channel maps {names} to one role, so each would gain the other's grants; make those equal"));
-        }
-    }
     for name in
         renaming.unneeded.iter().filter(|name| survey.logins_of(name).any(|(_, login)| login.can_connect))
     {
@@ -184,6 +175,36 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
         ));
     }
     obstacles
+}
+
+/// No old role may get the grants or the policies of another.
+fn of_gains(Found { survey, objects, renaming }: &Found) -> Vec<String> {
+    let gains = Gains::new(renaming, survey);
+    let mut by_role: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for object in objects {
+        let (after, label) = match object.kind {
+            Kind::Database | Kind::BuiltIn => continue,
+            Kind::Defaults if !renaming.is_owner(&object.access.owner) => continue,
+            Kind::Defaults => (renaming.remap(object), format!("later {}", object.keyword.to_lowercase())),
+            _ => (renaming.forward(object, survey), object.label()),
+        };
+        for (_, (role, _)) in gains.find(object, &after) {
+            by_role.entry(role).or_default().push(label.clone());
+        }
+    }
+    let obstacle = |(role, labels): (&String, Vec<String>)| match renaming.is_owner(role) {
+        true => format!(
+            "Row-level security is forced, so the application's {} would also apply to the owner {role}; add {role} \
+             to the policy, or make it a member of the application's role",
+            some(labels)
+        ),
+        false => format!(
+            "{role} would share a tenant's role, and so gain {}; give the roles that the channel maps together the \
+             same grants and policies, or map fewer",
+            some(labels)
+        ),
+    };
+    by_role.into_iter().map(obstacle).collect()
 }
 
 /// A view or a `SECURITY DEFINER` function loses what its owner has beyond ownership.
@@ -230,7 +251,8 @@ fn of_row_security(
     Found { survey, objects, renaming }: &Found,
 ) -> Vec<String> {
     let mut obstacles = Vec::new();
-    let forced = some(objects.iter().filter(|one| one.forces_row_security).map(|table| table.name.clone()));
+    let forced = objects.iter().filter(|one| one.kind == Kind::Table && one.forces_row_security);
+    let forced = some(forced.map(|table| table.name.clone()));
     if !forced.is_empty() && !server.capabilities().has(Capability::BypassRls) {
         obstacles.push(format!(
             "Row-level security is forced on {forced}, so a backup needs an agent's account with BYPASSRLS, on \

@@ -50,9 +50,12 @@ impl Renaming {
             members: BTreeMap::new(),
             owners,
         };
-        let mut tables = objects.iter().filter(|object| object.kind == Kind::Table);
-        renaming.follows_application = tables.any(|table| {
-            renaming.grantees(&renaming.applications).any(|role| !table.access.privileges_of(role).is_empty())
+        let mut used =
+            objects.iter().filter(|one| matches!(one.kind, Kind::Table | Kind::View) || one.runs_as_owner);
+        renaming.follows_application = used.any(|object| {
+            renaming
+                .grantees(&renaming.applications)
+                .any(|role| !object.access.privileges_of(role).is_empty())
         });
         let is_public = objects.iter().any(|object| {
             matches!(object.kind, Kind::Table | Kind::View)

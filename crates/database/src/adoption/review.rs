@@ -10,7 +10,7 @@ use reeve_schema::{Layout, Setup};
 use super::objects::{self, Grant, Kind, Object};
 use super::renaming::Renaming;
 use super::survey::Survey;
-use super::take_over::{has_default, states_grants, unlisted_applications};
+use super::take_over::{has_default, states_grants};
 use super::{history, obstacles};
 use crate::error::Error;
 use crate::schema::Channel;
@@ -192,11 +192,10 @@ impl Found {
             ));
         }
         if let Some(channel) = request.channel {
-            let (defaults, followers) = (
-                renaming.forward_defaults(&self.objects),
-                unlisted_applications(renaming, &self.objects, channel),
-            );
-            if states_grants(renaming, &defaults, channel) && !has_default(&defaults, &renaming.group()) {
+            let defaults = renaming.forward_defaults(&self.objects);
+            if states_grants(renaming, survey, &self.objects, channel)
+                && !has_default(&defaults, &renaming.group())
+            {
                 let warning = "A later migration must grant its tables to the application, as before: the tenant's logins \
                      get no automatic grants";
                 warnings.push(warning.to_owned());
@@ -204,11 +203,9 @@ impl Found {
             let tables = self.objects.iter().filter(|one| one.kind == Kind::Table);
             let grantees: BTreeSet<&str> =
                 tables.flat_map(|table| &table.access.grants).filter_map(Grant::role).collect();
-            let left_out = grantees.into_iter().filter(|role| {
-                renaming.in_policies(role).is_none()
-                    && !followers.contains(*role)
-                    && !has_default(&defaults, role)
-            });
+            let left_out = grantees
+                .into_iter()
+                .filter(|role| renaming.in_policies(role).is_none() && !has_default(&defaults, role));
             warnings.extend(left_out.map(|role| {
                 let writes = self.objects.iter().any(|one| one.access.privileges_of(role).contains("INSERT"));
                 format!(

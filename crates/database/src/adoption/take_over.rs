@@ -1,7 +1,5 @@
 //! Hands an existing database to a tenant's roles. Every part can be repeated, and `release` undoes any part.
 
-use std::collections::BTreeSet;
-
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_schema::Grants;
@@ -10,6 +8,7 @@ use sqlx::{Connection, PgConnection};
 
 use super::REFUSED;
 use super::apply::{Editor, is_busy};
+use super::gains::Gains;
 use super::objects::{Defaults, Grant, Kind, Object, defaults_of, set_defaults};
 use super::record::Record;
 use super::renaming::{READ_AND_WRITE, Renaming};
@@ -72,7 +71,7 @@ pub async fn take_over(
     take_pending(&mut editor, &mut record, &survey).await?;
     let objects = editor.objects().await?;
     editor
-        .run("the default privileges", &prepare_for_migrations(&record.renaming, &objects, channel))
+        .run("the default privileges", &prepare_for_migrations(&record.renaming, &survey, &objects, channel))
         .await?;
 
     let mut session = migrator::open(server, &tenant.id).await?;
@@ -151,9 +150,10 @@ pub(super) async fn take_pending(
         return Ok(false);
     }
     let (record, ddl) = (&*record, record.renaming.ddl());
+    let gains = Gains::new(&record.renaming, survey);
     let wanted = |object: &Object, kinds: &[Kind]| {
         (kinds.contains(&object.kind) && record.is_pending(object))
-            .then(|| record.renaming.forward(object, survey))
+            .then(|| gains.avoid(object, record.renaming.forward(object, survey)))
     };
     // A view or a routine may use others with its owner's privileges. So the new owner gets the privileges on all of
     // them first, and owns the tables first, which also spares it their row-level security.
@@ -172,15 +172,15 @@ pub(super) async fn take_pending(
 }
 
 /// Creates the schema `_reeve`, and gives later objects the grants that they would have got from the former owner.
-fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Channel) -> Vec<Statement> {
+fn prepare_for_migrations(
+    renaming: &Renaming,
+    survey: &Survey,
+    objects: &[Object],
+    channel: &Channel,
+) -> Vec<Statement> {
     let (ddl, group) = (quoted(&renaming.ddl()), quoted(&renaming.group()));
-    let mut defaults = renaming.forward_defaults(objects);
-    let keeps_defaults = states_grants(renaming, &defaults, channel);
-    for role in unlisted_applications(renaming, objects, channel) {
-        if !has_default(&defaults, &role) {
-            add_usual(&mut defaults, &role);
-        }
-    }
+    let defaults = renaming.forward_defaults(objects);
+    let keeps_defaults = states_grants(renaming, survey, objects, channel);
     // `privileges::prepare` adds its default privileges only if the comment says that grants were stated so far.
     let grants =
         privileges::grants_name(if keeps_defaults { channel.setup.grants } else { Some(Grants::Stated) });
@@ -201,30 +201,24 @@ fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Cha
     statements
 }
 
-/// Whether the team grants the application its privileges itself, by default privileges or in its migrations.
-/// Automatic grants would then give the old logins more than they had.
-pub(super) fn states_grants(renaming: &Renaming, defaults: &Defaults, channel: &Channel) -> bool {
-    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
-    renaming.follows_application
-        && (has_default(defaults, &renaming.group())
-            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT ")))
-}
-
-/// The roles that the channel does not map, although they can read and write every table.
-pub(super) fn unlisted_applications(
+/// Whether the team chooses the application's privileges itself: by default privileges, in its migrations, or by
+/// withholding some on a table. Automatic grants would then give the old logins more than they had.
+pub(super) fn states_grants(
     renaming: &Renaming,
+    survey: &Survey,
     objects: &[Object],
     channel: &Channel,
-) -> BTreeSet<String> {
-    let history = channel.setup.history_names().map(|(_, table)| table);
-    let tables = objects.iter().filter(|one| one.kind == Kind::Table && !one.is_partition);
-    let tables: Vec<&Object> = tables.filter(|table| Some(&*table.short_name) != history).collect();
-    let writes_all = |role: &&str| {
-        tables.iter().all(|table| table.access.privileges_of(role).is_superset(&READ_AND_WRITE.into()))
-    };
-    let roles = tables.first().into_iter().flat_map(|table| &table.access.grants).filter_map(Grant::role);
-    let roles = roles.filter(|role| !renaming.is_tenants(role) && renaming.in_policies(role).is_none());
-    roles.filter(writes_all).map(str::to_owned).collect()
+) -> bool {
+    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
+    let (gains, history) =
+        (Gains::new(renaming, survey), channel.setup.history_names().map(|(_, table)| table));
+    let mut tables = objects
+        .iter()
+        .filter(|one| one.kind == Kind::Table && !one.is_partition && Some(&*one.short_name) != history);
+    renaming.follows_application
+        && (has_default(&renaming.forward_defaults(objects), &renaming.group())
+            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT "))
+            || tables.any(|table| gains.is_restricted_on(table)))
 }
 
 pub(super) fn has_default(defaults: &Defaults, role: &str) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. So does the role
 //! `…_former`, through which an adopted database's old logins connect. The logins for migrations, restores and dumps
-//! are granted `CONNECT` separately. Revoking `CONNECT` does not end open sessions.
+//! are granted `CONNECT` separately, and so are old logins that do not inherit from that role. Revoking `CONNECT` does not end open sessions.
 
 use std::collections::BTreeMap;
 
@@ -115,10 +115,12 @@ pub async fn copy_statements(
     Ok(vec![lock(tenant), change(tenant, to, &is_admitted(tenant, from)), change(tenant, from, "false")])
 }
 
-/// Grants `CONNECT` to a new reader role if the tenant is currently admitted. Run [`lock`] first.
+/// Gives a new reader role or old login `CONNECT` exactly if the tenant is currently admitted. Run [`lock`] first.
+///
+/// It never refuses the old logins, because they can connect during an adoption, before the tenant can.
 pub(crate) fn follow(server: &Server, tenant: &TenantId) -> Statement {
     let database = oid_of(server, tenant);
-    change(tenant, &database, &is_admitted(tenant, &database))
+    change_roles(tenant, &database, &is_admitted(tenant, &database), "is_open")
 }
 
 /// An SQL expression for the OID of the tenant's database. It is null unless that database belongs to this cluster. It
@@ -152,13 +154,21 @@ fn is_admitted(tenant: &TenantId, database: &str) -> String {
 /// A statement that grants or revokes `CONNECT`. `database` and `is_open` are SQL expressions. The statement does
 /// nothing if the database does not exist.
 pub(crate) fn change(tenant: &TenantId, database: &str, is_open: &str) -> Statement {
+    change_roles(tenant, database, is_open, "true")
+}
+
+/// Like [`change`]. The old logins are left alone unless the SQL expression `with_old_logins` is true.
+fn change_roles(tenant: &TenantId, database: &str, is_open: &str, with_old_logins: &str) -> Statement {
     format!(
         "DO $reeve$ DECLARE
             is_open boolean := {is_open};
+            former oid := CASE WHEN {with_old_logins} THEN to_regrole('{tenant}_former') END;
             target text := (SELECT quote_ident(datname) FROM pg_database WHERE oid = {database});
             roles text := (SELECT string_agg(quote_ident(rolname), ', ') FROM pg_roles
-                WHERE rolname IN ('{tenant}', '{tenant}_read', '{tenant}_former')
-                    OR NOT is_open AND rolname IN ('{tenant}_a', '{tenant}_b'));
+                WHERE rolname IN ('{tenant}', '{tenant}_read') OR oid = former
+                    OR NOT is_open AND rolname IN ('{tenant}_a', '{tenant}_b')
+                    OR NOT rolinherit AND oid IN (SELECT member FROM pg_auth_members WHERE roleid = former)
+                        AND NOT pg_has_role(oid, former, 'USAGE'));
         BEGIN
             IF target IS NULL OR roles IS NULL THEN RETURN; END IF;
             EXECUTE format(CASE WHEN is_open THEN 'GRANT CONNECT ON DATABASE %s TO %s'

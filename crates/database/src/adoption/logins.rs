@@ -56,10 +56,12 @@ const END_REFUSED: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_a
     WHERE datname = $1 AND backend_type IN ('client backend', 'walsender') AND usesysid NOT IN {our_roles} \
         AND NOT has_database_privilege(usesysid, datid, 'CONNECT')";
 
-/// Lists the roles that someone else has allowed to connect to the database `$1`.
+/// Lists the roles that someone else has allowed to connect to the database `$1` of the tenant `$2`.
 const ADMITTED_BY_OTHERS: &str = "SELECT DISTINCT rolname::text FROM pg_database d, aclexplode(datacl) a, pg_roles r \
     WHERE datname = $1 AND d.oid IN {our_databases} AND a.privilege_type = 'CONNECT' AND r.oid = a.grantee \
-        AND r.oid NOT IN {our_roles} AND rolname <> session_user AND NOT rolsuper AND rolname !~ '^(t_[0-9a-f]{12}|pg_)'";
+        AND r.oid NOT IN {our_roles} AND rolname <> session_user AND NOT rolsuper AND rolname !~ '^(t_[0-9a-f]{12}|pg_)' \
+        AND NOT EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND roleid = to_regrole($2 || '_former')::oid \
+            AND NOT r.rolinherit AND NOT pg_has_role(member, roleid, 'USAGE'))";
 
 /// A login from before the adoption that can connect to the tenant's database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +108,7 @@ pub async fn set_admission(server: &Server, tenant: &TenantId, is_open: bool) ->
 /// then refuses them too, and a release keeps their privilege.
 pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = sqlx::query_scalar(server.fill(ADMITTED_BY_OTHERS)).bind(server.database(tenant));
-    let roles: Vec<String> = query.fetch_all(server).await?;
+    let roles: Vec<String> = query.bind(tenant.as_str()).fetch_all(server).await?;
     if roles.is_empty() {
         return Ok(());
     }
@@ -121,6 +123,7 @@ pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Err
     statements.extend(
         roles.iter().map(|role| format!("REVOKE CONNECT ON DATABASE {database} FROM {}", quoted(role))),
     );
+    statements.push(admission::follow(server, tenant));
     server.execute_ending_blockers("postgres", &statements).await
 }
 
@@ -143,7 +146,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let left: Vec<String> =
         sqlx::query_scalar(STILL_ADMITTED).bind(&record.database).bind(names).fetch_all(server).await?;
     if !left.is_empty() {
-        server.in_one_transaction("postgres", &record.memberships(server, |_| true)).await?;
+        let (lock, follow) = (admission::lock(tenant), admission::follow(server, tenant));
+        let undo = [vec![lock], record.memberships(server, |_| true), vec![follow]].concat();
+        server.in_one_transaction("postgres", &undo).await?;
         let why = format!(
             "{} can still connect to database {}, through a grant or a membership that Reeve did not make; revoke \
              it on the server",

@@ -57,6 +57,7 @@ pub(super) struct Object {
     pub forces_row_security: bool,
     /// A `SECURITY DEFINER` routine.
     pub runs_as_owner: bool,
+    pub is_trigger: bool,
     /// A `SECURITY DEFINER` routine that a client can call, and that may write.
     pub writes_as_owner: bool,
     /// The table of a policy.

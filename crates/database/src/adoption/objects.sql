@@ -53,6 +53,7 @@ SELECT json_build_object('kind', o.kind, 'name', i.identity, 'short_name', coale
     'has_row_security', coalesce(c.relrowsecurity, false),
     'forces_row_security', coalesce(c.relrowsecurity AND c.relforcerowsecurity, false),
     'runs_as_owner', coalesce(p.prosecdef, false),
+    'is_trigger', coalesce(p.prorettype = 'trigger'::regtype, false),
     'writes_as_owner', coalesce(p.prosecdef AND p.provolatile = 'v' AND p.prorettype <> 'trigger'::regtype, false))::text
 FROM listed o CROSS JOIN LATERAL pg_identify_object(o.class, o.id, 0) i
     LEFT JOIN pg_class c ON (c.tableoid, c.oid) = (o.class, o.id)

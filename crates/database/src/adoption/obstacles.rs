@@ -146,13 +146,15 @@ fn would_gain(role: &str, object: &Object) -> bool {
 fn of_members(server: &Server, Found { survey, renaming, .. }: &Found) -> Vec<String> {
     let mut obstacles = Vec::new();
     if server.connector().major < 16 {
-        let members = renaming.members.values().flatten();
+        // Without inheriting, a member of the role `…_former` still connects. See `admission`.
+        let members = renaming.members.iter().filter(|(role, _)| **role != renaming.former());
+        let members = members.flat_map(|(_, members)| members);
         let names = some(
             members.filter(|name| survey.is(name, |role| !role.inherits && !role.is_superuser)).cloned(),
         );
         if !names.is_empty() {
             obstacles.push(format!(
-                "{names} has NOINHERIT, and would be locked out; adopt on PostgreSQL 16 or later"
+                "{names} has NOINHERIT, and would lose its privileges; give it INHERIT, or adopt on PostgreSQL 16 or later"
             ));
         }
     }

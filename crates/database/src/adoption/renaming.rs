@@ -8,14 +8,12 @@ use reeve_schema::roles::Role as Mapped;
 use serde::{Deserialize, Serialize};
 
 use super::objects::{Access, Defaults, Grant, Grantee, Kind, Object, defaults_of};
-use super::survey::Survey;
+use super::survey::{Role, Survey};
 use crate::identifiers::{Ident, RoleSuffix, tenant_of};
 
 /// The role that stands for whoever owns the database. It owns the schema `public` by default.
 pub(super) const DATABASE_OWNER: &str = "pg_database_owner";
 pub(super) const READ_AND_WRITE: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "DELETE"];
-/// A member of one of these roles uses a database without any grant in it.
-const USE_EVERY_DATABASE: [&str; 3] = ["pg_read_all_data", "pg_write_all_data", "pg_monitor"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Renaming {
@@ -58,7 +56,7 @@ impl Renaming {
                 .any(|role| !object.access.privileges_of(role).is_empty())
         });
         let is_public = objects.iter().any(|object| {
-            matches!(object.kind, Kind::Table | Kind::View)
+            (matches!(object.kind, Kind::Table | Kind::View) || object.runs_as_owner && !object.is_trigger)
                 && !object.access.privileges(&Grantee::Public).is_empty()
         });
         let users = users(survey, &named, &renaming.owners, is_public);
@@ -169,16 +167,23 @@ impl Renaming {
     }
 
     /// The owner and the grants of the adopted database itself. Old roles connect only through the role `…_former`, so
-    /// that a suspension refuses them.
-    pub fn forward_database(&self, database: &Object, owner: &str, account: &str) -> Access {
+    /// that a suspension refuses them. Those in `not_inheriting` get that role's grants directly.
+    pub fn forward_database(
+        &self,
+        database: &Object,
+        owner: &str,
+        account: &str,
+        not_inheriting: &[String],
+    ) -> Access {
+        let keep = |role: &str, grant: &Grant| {
+            (self.is_user(role) && !self.is_owner(role)).then(|| Grant::of_role(role, &grant.privilege))
+        };
         let kept = database.access.grants.iter().filter_map(|grant| match &grant.to {
-            Grantee::Owner => None,
             Grantee::Role(role) if self.is_tenants(role) => Some(grant.clone()),
             _ if grant.privilege == "CONNECT" => None,
             Grantee::Public => Some(Grant::of_role(&self.former(), &grant.privilege)),
-            Grantee::Role(role) => {
-                (self.is_user(role) && !self.is_owner(role)).then(|| Grant::of_role(role, &grant.privilege))
-            }
+            Grantee::Owner => keep(&database.access.owner, grant),
+            Grantee::Role(role) => keep(role, grant),
         });
         let of_owner =
             ["CREATE", "TEMPORARY", "CONNECT"].map(|privilege| Grant::new(Grantee::Owner, privilege));
@@ -189,7 +194,11 @@ impl Renaming {
             Grant::of_role(&self.former(), "CONNECT"),
             Grant::of_role(account, "CONNECT"),
         ];
-        Access::new(owner, of_owner.into_iter().chain(added).chain(kept))
+        let access = Access::new(owner, of_owner.into_iter().chain(added).chain(kept));
+        let of_former = access.privileges_of(&self.former());
+        let direct =
+            not_inheriting.iter().flat_map(|role| of_former.iter().map(move |one| Grant::of_role(role, one)));
+        Access::new(owner, access.grants.iter().cloned().chain(direct))
     }
 
     /// The default privileges of the tenant's owner role: those of the former owner, with the roles renamed.
@@ -302,21 +311,37 @@ fn named_roles(survey: &Survey, objects: &[Object]) -> BTreeSet<String> {
     grantees.chain(owners).filter(|name| survey.roles.contains_key(*name)).map(str::to_owned).collect()
 }
 
-/// The roles that can connect, and that use the database. A superuser counts only if it owns objects, because a
-/// provider's monitoring connects to every database as one.
+/// The roles that go on connecting. Those are all that can, except other customers' logins, which have privileges in
+/// another database and can do nothing in this one. With a login for each customer, they would square the memberships.
+///
+/// A superuser counts only if it owns objects, because a provider's monitoring connects to every database as one.
 fn users(survey: &Survey, named: &BTreeSet<String>, owners: &[String], is_public: bool) -> BTreeSet<String> {
-    let is_named = |name: &String| named.contains(name) && survey.is(name, |role| role.can_connect);
     let is_group = |name: &String| {
-        is_named(name) && !name.starts_with("pg_") && !survey.is(name, |role| role.is_exempt())
+        // A role that its members reach with `SET ROLE` needs no `CONNECT`, but it needs what `PUBLIC` loses.
+        let is_reached = || {
+            survey.logins_of(name).next().is_some()
+                && survey.logins_of(name).all(|(_, login)| login.can_connect)
+        };
+        named.contains(name)
+            && !name.starts_with("pg_")
+            && survey.is(name, |role| !role.is_exempt() && (role.can_connect || is_reached()))
     };
     let users = survey.roles.iter().filter(|(name, role)| {
         if role.is_exempt() {
             return !role.is_account && owners.contains(name);
         }
-        let is_covered = role.inherits && role.member_of.iter().any(is_group);
-        let uses_all = is_public || USE_EVERY_DATABASE.iter().any(|one| role.member_of.contains(*one));
-        let uses =
-            role.has_session || !role.member_of.is_disjoint(named) || uses_all && !role.is_administrator;
+        let any_role =
+            |test: fn(&Role) -> bool| test(role) || role.member_of.iter().any(|one| survey.is(one, test));
+        let is_covered =
+            any_role(|one| one.is_account) || role.inherits && role.member_of.iter().any(is_group);
+        let uses_all = role.can_replicate
+            || role.member_of.iter().any(|one| one.starts_with("pg_") || one == "rds_replication");
+        let uses = is_public
+            || uses_all
+            || role.has_session
+            || any_role(|one| one.is_named_here)
+            || !role.member_of.is_disjoint(named)
+            || !any_role(|one| one.is_named_elsewhere);
         is_group(name) || role.can_log_in && role.can_connect && uses && !is_covered
     });
     users.map(|(name, _)| name.clone()).collect()

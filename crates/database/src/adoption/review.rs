@@ -149,7 +149,7 @@ impl Found {
                 .filter(|(name, role)| role.can_log_in && !role.is_exempt() && !logins.contains(*name));
             changes.push(match others.count() {
                 0 => "PUBLIC loses CONNECT".to_owned(),
-                _ => "PUBLIC loses CONNECT. Logins that have no privilege in the database can no longer connect".to_owned(),
+                _ => "PUBLIC loses CONNECT. Logins that have privileges only in other databases can no longer connect".to_owned(),
             });
         }
         let has =

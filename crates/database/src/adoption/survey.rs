@@ -59,7 +59,11 @@ pub(super) struct Role {
     pub can_log_in: bool,
     pub is_superuser: bool,
     pub is_account: bool,
-    pub is_administrator: bool,
+    pub can_replicate: bool,
+    /// Whether anything in the database names the role, even a grant on a catalog.
+    pub is_named_here: bool,
+    /// Whether the role owns a database, or has objects or privileges in a database other than `postgres`.
+    pub is_named_elsewhere: bool,
     pub bypasses_row_security: bool,
     pub inherits: bool,
     pub can_connect: bool,

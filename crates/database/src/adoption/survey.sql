@@ -24,7 +24,13 @@ SELECT json_build_object(
         FROM settings s WHERE s.setdatabase = d.oid AND (s.role = 0 OR s.role IN (SELECT oid FROM others))),
     'roles', (SELECT json_object_agg(r.rolname, json_build_object(
             'can_log_in', r.rolcanlogin, 'is_superuser', r.rolsuper, 'is_account', r.rolname = session_user,
-            'is_administrator', r.rolsuper OR r.rolcreaterole OR r.rolreplication,
+            'can_replicate', r.rolreplication,
+            'is_named_here', r.oid IN (SELECT refobjid FROM pg_shdepend WHERE dbid = d.oid),
+            'is_named_elsewhere', r.oid IN (SELECT datdba FROM pg_database)
+                OR EXISTS (SELECT FROM pg_shdepend WHERE (refclassid, refobjid) = ('pg_authid'::regclass, r.oid) AND dbid <> 0
+                    AND dbid IS DISTINCT FROM (SELECT oid FROM pg_database WHERE datname = 'postgres'))
+                OR EXISTS (SELECT FROM pg_auth_members
+                    WHERE member = r.oid AND pg_get_userbyid(roleid) ~ '^t_[0-9a-f]{12}(_ddl|_read)?$'),
             'bypasses_row_security', r.rolsuper OR r.rolbypassrls, 'inherits', r.rolinherit,
             'can_connect', has_database_privilege(r.oid, d.oid, 'CONNECT'),
             'has_session', r.oid IN (SELECT usesysid FROM pg_stat_activity WHERE datid = d.oid AND usesysid IS NOT NULL),

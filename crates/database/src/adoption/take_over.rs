@@ -17,6 +17,7 @@ use super::survey::Survey;
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
+use crate::mutant;
 use crate::progress::Progress;
 use crate::provision;
 use crate::roles::{create_if_missing, joined, migrator};
@@ -57,13 +58,21 @@ pub async fn take_over(
     privileges::create_login_group(server, &tenant.id).await?;
     let mut memberships = vec![admission::lock(&tenant.id)];
     memberships.extend(record.memberships(server, |role| survey.roles.contains_key(role)));
+    if mutant::is_active(mutant::WIDEN_PRIVILEGE) {
+        let users = survey.roles.keys().filter(|role| record.renaming.is_user(role));
+        memberships.extend(users.map(|role| format!("GRANT {} TO {}", record.renaming.ddl(), quoted(role))));
+    }
     server.in_one_transaction("postgres", &memberships).await?;
 
     let mut editor = Editor::open(server, &database, progress).await?;
     let (owner, account) = (server.owner_role(), &server.connector().account);
+    let users = survey.roles.iter().filter(|(name, role)| record.renaming.is_user(name) && !role.is_exempt());
+    // Since PostgreSQL 16, a membership is inherited if its grant says so.
+    let not_inheriting = users.filter(|(_, role)| !role.inherits && server.connector().major < 16);
+    let not_inheriting: Vec<String> = not_inheriting.map(|(name, _)| name.clone()).collect();
     let wanted = |object: &Object| {
         record.is_pending(object).then(|| match object.kind {
-            Kind::Database => record.renaming.forward_database(object, owner, account),
+            Kind::Database => record.renaming.forward_database(object, owner, account, &not_inheriting),
             _ => record.renaming.forward(object, &survey),
         })
     };

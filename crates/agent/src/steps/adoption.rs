@@ -130,7 +130,15 @@ pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Er
         adoption::check_files(server, tenant, &channel, versions).await?;
     }
     match goal {
-        Goal::TakeBackup | Goal::ExportDatabase | Goal::ChangeSchema | Goal::RunCommand => {
+        Goal::TakeBackup => match adoption::catch_up(server, tenant, context.progress).await {
+            // The dump may still be able to read everything. If not, it fails and names the table.
+            Err(error) if error.is_permanent() => {
+                tracing::warn!(%tenant, %error, "cannot take over what the old logins have created");
+                Ok(())
+            }
+            result => result,
+        },
+        Goal::ExportDatabase | Goal::ChangeSchema | Goal::RunCommand => {
             adoption::catch_up(server, tenant, context.progress).await
         }
         _ => Ok(()),

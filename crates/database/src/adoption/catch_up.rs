@@ -9,6 +9,7 @@ use sqlx::PgConnection;
 use super::apply::{Editor, GONE};
 use super::gains::Gains;
 use super::logins::enlist;
+use super::other_owners;
 use super::record::Record;
 use super::review::some;
 use super::take_over::{survey, take_pending};
@@ -47,11 +48,12 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     for statement in privileges::close_all_rows(&mut editor.session).await? {
         editor.run("a table with the policy reeve_all_rows", &[statement]).await?;
     }
-    if take_pending(&mut editor, &mut record, &survey).await? {
+    if take_pending(&mut editor, &mut record, &survey, false).await? {
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);
         record.save(server).await?;
     }
+    other_owners::share_with_dump(&mut editor, &record.renaming, &survey).await?;
     // Otherwise a later migration's REVOKE from a mapped role would miss these grants.
     let is_ours = |owner: &str| record.renaming.is_tenants(owner);
     let gains = Gains::new(&record.renaming, &survey);

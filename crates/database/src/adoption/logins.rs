@@ -3,10 +3,14 @@
 use reeve_domain::TenantId;
 
 use super::REFUSED;
+use super::apply::Editor;
+use super::other_owners;
 use super::record::Record;
+use super::take_over::{survey, take_pending};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::quoted;
+use crate::progress::Progress;
 use crate::server::{Server, Statement};
 
 /// The CTE `old (tenant, datname, id, name, is_administrator)`. The agent's account is a member of the former owners,
@@ -132,6 +136,13 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let Some(mut record) = Record::read(server, tenant).await? else {
         return Err(Error::permanent(REFUSED, "the server has no record of this tenant's adoption"));
     };
+    let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
+    let mut editor = Editor::open(server, &record.database, &progress).await?;
+    let (objects, account) = (editor.objects().await?, &server.connector().account);
+    let obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
+    if !obstacles.is_empty() && !record.is_sealed {
+        return Err(Error::permanent(REFUSED, obstacles.join(". ")));
+    }
     let mut logins = old_logins(server).await?;
     logins.retain(|login| login.tenant == *tenant);
     let revocations =
@@ -158,6 +169,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
         return Err(Error::permanent(REFUSED, why));
     }
     sqlx::query(server.fill(END_REFUSED)).bind(&record.database).execute(server).await?;
+    if !record.is_sealed && take_pending(&mut editor, &mut record, &survey, true).await? {
+        record.finish(&editor.objects().await?);
+    }
     record.is_sealed = true;
     record.save(server).await?;
     // A login that had passed PostgreSQL's check before the revocation shows its session only now.

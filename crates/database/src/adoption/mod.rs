@@ -13,6 +13,7 @@
 //! | `record` | Keeps the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
+//! | `other_owners` | Leaves the later objects of other old logins with their owners |
 //! | `logins` | Lists the old logins, and seals the database |
 //! | `restore` | Makes a restored database fit for the old logins |
 
@@ -23,6 +24,7 @@ mod history;
 mod logins;
 mod objects;
 mod obstacles;
+mod other_owners;
 mod record;
 mod release;
 mod renaming;

@@ -52,6 +52,8 @@ pub(super) struct Object {
     /// A sequence whose owner changes with its table's.
     pub follows_table: bool,
     pub is_partition: bool,
+    /// A table with rules, which run with its owner's privileges.
+    pub has_rules: bool,
     pub has_row_security: bool,
     /// For a policy, whether its table does.
     pub forces_row_security: bool,

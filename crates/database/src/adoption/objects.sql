@@ -50,6 +50,7 @@ SELECT json_build_object('kind', o.kind, 'name', i.identity, 'short_name', coale
     'follows_table', c.relkind IS NOT DISTINCT FROM 'S' AND EXISTS (SELECT FROM pg_depend
         WHERE (classid, objid, refclassid) = (o.class, o.id, o.class) AND deptype IN ('a', 'i')),
     'is_partition', coalesce(c.relispartition, false),
+    'has_rules', o.kind = 'table' AND EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid),
     'has_row_security', coalesce(c.relrowsecurity, false),
     'forces_row_security', coalesce(c.relrowsecurity AND c.relforcerowsecurity, false),
     'runs_as_owner', coalesce(p.prosecdef, false),

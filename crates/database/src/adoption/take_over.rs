@@ -10,6 +10,7 @@ use super::REFUSED;
 use super::apply::{Editor, is_busy};
 use super::gains::Gains;
 use super::objects::{Defaults, Grant, Kind, Object, defaults_of, set_defaults};
+use super::other_owners;
 use super::record::Record;
 use super::renaming::{READ_AND_WRITE, Renaming};
 use super::review::{Request, examine};
@@ -77,7 +78,7 @@ pub async fn take_over(
         })
     };
     editor.change_database(wanted).await?;
-    take_pending(&mut editor, &mut record, &survey).await?;
+    take_pending(&mut editor, &mut record, &survey, false).await?;
     let objects = editor.objects().await?;
     editor
         .run("the default privileges", &prepare_for_migrations(&record.renaming, &survey, &objects, channel))
@@ -130,11 +131,13 @@ pub(super) async fn survey(server: &Server, database: &str) -> Result<Survey, Er
     Survey::read(server, database).await?.ok_or_else(gone)
 }
 
-/// Takes over the record's pending objects, and any that an old login has created. Returns whether there were any.
+/// Takes over the record's pending objects, and those that old logins have created, as far as
+/// [`other_owners::is_taken`] allows. Returns whether there were any.
 pub(super) async fn take_pending(
     editor: &mut Editor<'_>,
     record: &mut Record,
     survey: &Survey,
+    is_sealing: bool,
 ) -> Result<bool, Error> {
     let objects = editor.objects().await?;
     let is_new = |object: &&Object| match object.kind {
@@ -144,10 +147,7 @@ pub(super) async fn take_pending(
             .iter()
             .filter_map(Grant::role)
             .any(|role| record.renaming.in_policies(role).is_some()),
-        _ => {
-            (object.is_content() || object.kind == Kind::Schema)
-                && survey.is(&object.access.owner, |one| one.is_usable)
-        }
+        _ => other_owners::is_taken(&record.renaming, survey, &objects, object, is_sealing),
     };
     let new: Vec<&Object> =
         objects.iter().filter(is_new).filter(|object| !record.is_pending(object)).collect();
@@ -160,9 +160,16 @@ pub(super) async fn take_pending(
     }
     let (record, ddl) = (&*record, record.renaming.ddl());
     let gains = Gains::new(&record.renaming, survey);
+    // The tenant's logins get no automatic grants on another old login's object.
+    let without_usual = Renaming { follows_application: true, ..record.renaming.clone() };
     let wanted = |object: &Object, kinds: &[Kind]| {
-        (kinds.contains(&object.kind) && record.is_pending(object))
-            .then(|| gains.avoid(object, record.renaming.forward(object, survey)))
+        (kinds.contains(&object.kind) && record.is_pending(object)).then(|| {
+            let before = record.before(&object.key()).filter(|_| object.is_content());
+            let is_others =
+                before.is_some_and(|before| other_owners::is_other(&record.renaming, survey, &before.owner));
+            let renaming = if is_others { &without_usual } else { &record.renaming };
+            gains.avoid(object, renaming.forward(object, survey))
+        })
     };
     // A view or a routine may use others with its owner's privileges. So the new owner gets the privileges on all of
     // them first, and owns the tables first, which also spares it their row-level security.

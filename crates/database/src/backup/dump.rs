@@ -17,6 +17,7 @@ use tokio::process::ChildStdout;
 use tokio::time::{Instant, sleep};
 
 use super::archive::{self, Archive, Entry};
+use super::left_out::LeftOut;
 use super::program::{self, Failure, Program};
 use crate::backoff::Backoff;
 use crate::error::Error;
@@ -33,7 +34,7 @@ const POLL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)]
 const LEDGER: &str = "_reeve.schema_migrations";
 
 /// Lists the tables that a dump includes. Each result row has a table's name, its narrowest column, and a sorted list
-/// of its columns.
+/// of its columns. `$1`: the OIDs of the tables to leave out.
 const TABLES: &str = "
     SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\",
         (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
@@ -42,6 +43,7 @@ const TABLES: &str = "
             WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind = 'r' AND n.nspname <> 'information_schema' AND NOT starts_with(n.nspname, 'pg_')
+      AND c.oid::bigint <> ALL ($1)
       AND NOT EXISTS (
         SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
     ORDER BY 1";
@@ -50,15 +52,19 @@ const FACTS: &str =
     "SELECT pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
 
 /// Finds a table whose row-level security policies apply to the session's role, and so may hide rows from it.
-const HAS_HIDDEN_ROWS: &str =
-    "SELECT min(oid::regclass::text) FROM pg_class WHERE relrowsecurity AND row_security_active(oid)";
+const HAS_HIDDEN_ROWS: &str = "SELECT min(oid::regclass::text) FROM pg_class \
+    WHERE relrowsecurity AND relpersistence <> 't' AND oid::bigint <> ALL ($1) AND row_security_active(oid)";
 
 /// Fails if row-level security hides rows from the dump role. `session` must be a session of that role.
-pub(super) async fn check_row_security(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
+pub(super) async fn check_row_security(
+    server: &Server,
+    session: &mut PgConnection,
+    left_out: &[i64],
+) -> Result<(), Error> {
     if server.capabilities().has(Capability::BypassRls) {
         return Ok(());
     }
-    let table: Option<String> = sqlx::query_scalar(HAS_HIDDEN_ROWS).fetch_one(session).await?;
+    let table: Option<String> = sqlx::query_scalar(HAS_HIDDEN_ROWS).bind(left_out).fetch_one(session).await?;
     match table {
         Some(table) => Err(Capability::BypassRls
             .missing(format!("reading table {table}, whose row-level security applies to its owner too,"))),
@@ -68,16 +74,16 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
 
 /// Fails if the dump role cannot read a table. On a shared server that role has only the tenant's privileges, so it may
 /// be unable to read a table that an administrator created.
-async fn check_readable(server: &Server, session: &mut PgConnection) -> Result<(), Error> {
+async fn check_readable(server: &Server, session: &mut PgConnection, left_out: &[i64]) -> Result<(), Error> {
     if !server.is_shared() {
         return Ok(());
     }
     let query = "SELECT c.oid::regclass::text, c.relowner::regrole::text, {this_tenant} FROM pg_class c \
-        WHERE c.relkind = 'r' AND c.oid >= 16384 AND c.relpersistence <> 't' \
+        WHERE c.relkind = 'r' AND c.oid >= 16384 AND c.relpersistence <> 't' AND c.oid::bigint <> ALL ($1) \
         AND NOT (has_schema_privilege(c.relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) \
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e')) LIMIT 1";
     let found: Option<(String, String, String)> =
-        sqlx::query_as(server.fill(query)).fetch_optional(session).await?;
+        sqlx::query_as(server.fill(query)).bind(left_out).fetch_optional(session).await?;
     let Some((table, owner, tenant)) = found else {
         return Ok(());
     };
@@ -188,15 +194,23 @@ pub struct Snapshot {
     pub postgres_version: String,
     pub database_bytes: u64,
     pub has_unlogged_tables: bool,
+    pub left_out: LeftOut,
 }
 
 impl Snapshot {
     pub async fn open(server: &Server, database: &str) -> Result<Snapshot, Error> {
+        Snapshot::open_with(server, database, false).await
+    }
+
+    /// With `may_leave_out`, the snapshot lacks what [`LeftOut`] finds. Without it, an unreadable table is an error.
+    pub async fn open_with(server: &Server, database: &str, may_leave_out: bool) -> Result<Snapshot, Error> {
         let options = server.bulk_options(DUMP_ROLE, database);
         let mut session = connect(&options).await.map_err(Error::of_login)?;
-        check_row_security(server, &mut session).await?;
-        check_readable(server, &mut session).await?;
-        let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
+        let left_out = if may_leave_out { LeftOut::find(&mut session).await? } else { LeftOut::default() };
+        check_row_security(server, &mut session, &left_out.oids).await?;
+        check_readable(server, &mut session, &left_out.oids).await?;
+        let names: Vec<String> =
+            sqlx::query_scalar(TABLES).bind(&left_out.oids).fetch_all(&mut session).await?;
         // Lock the tables before taking the snapshot. Otherwise a table could be truncated or rewritten after the
         // snapshot was taken, and would then look empty to this transaction.
         let locks = names.iter().map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
@@ -209,7 +223,7 @@ impl Snapshot {
             );
             Error::retry("DUMP_FAILED", why)
         })?;
-        Snapshot::describe(server, session, options).await
+        Snapshot::describe(server, session, options, left_out).await
     }
 
     /// Takes over an open transaction of the dump role. The transaction must already hold its snapshot and its locks.
@@ -218,21 +232,23 @@ impl Snapshot {
         database: &str,
         mut session: PgConnection,
     ) -> Result<Snapshot, Error> {
-        check_row_security(server, &mut session).await?;
-        check_readable(server, &mut session).await?;
-        Snapshot::describe(server, session, server.bulk_options(DUMP_ROLE, database)).await
+        check_row_security(server, &mut session, &[]).await?;
+        check_readable(server, &mut session, &[]).await?;
+        Snapshot::describe(server, session, server.bulk_options(DUMP_ROLE, database), LeftOut::default())
+            .await
     }
 
     async fn describe(
         server: &Server,
         mut session: PgConnection,
         options: PgConnectOptions,
+        left_out: LeftOut,
     ) -> Result<Snapshot, Error> {
         let id = bugs::export_snapshot(&mut session).await?;
         let postgres_version = bugs::version(&mut session).await?;
         let (bytes, has_unlogged_tables): (i64, _) = sqlx::query_as(FACTS).fetch_one(&mut session).await?;
         Ok(Snapshot {
-            tables: sqlx::query_as(TABLES).fetch_all(&mut session).await?,
+            tables: sqlx::query_as(TABLES).bind(&left_out.oids).fetch_all(&mut session).await?,
             session,
             current: None,
             options,
@@ -241,6 +257,7 @@ impl Snapshot {
             postgres_version,
             database_bytes: bytes.unsigned_abs(),
             has_unlogged_tables,
+            left_out,
         })
     }
 

@@ -12,6 +12,7 @@ pub mod compare;
 pub mod contents;
 pub mod differences;
 pub mod dump;
+pub mod left_out;
 pub mod masked;
 pub mod program;
 pub mod restore;
@@ -32,7 +33,7 @@ use crate::server::{Server, connect};
 pub async fn dump_session(server: &Server, database: &str) -> Result<PgConnection, Error> {
     roles::admit_dump(server, database).await?;
     let mut session = connect(&server.bulk_options(roles::DUMP_ROLE, database)).await?;
-    dump::check_row_security(server, &mut session).await?;
+    dump::check_row_security(server, &mut session, &[]).await?;
     Ok(session)
 }
 

@@ -41,7 +41,8 @@ pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> R
 
 /// The names of truncated tables in a backup's snapshot.
 pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> {
-    let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut snapshot.session).await?;
+    let mut suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut snapshot.session).await?;
+    suspects.retain(|(oid, ..)| !snapshot.left_out.oids.contains(oid));
     if suspects.is_empty() {
         return Ok(Vec::new());
     }

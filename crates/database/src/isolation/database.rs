@@ -22,12 +22,14 @@ use crate::server::{Server, Statement};
 /// extension, even if a tenant created the extension.
 ///
 /// An adopted database keeps its former owner's default privileges and extensions. Until it is sealed, its old logins
-/// may also create objects, which the agent takes over later.
+/// may also create objects. Their views and `SECURITY DEFINER` functions keep their owners even afterwards.
 const CHECK_QUERY: &str = "
     WITH adoption AS MATERIALIZED (SELECT former, is_sealed FROM {adopted} a WHERE $3 AND tenant = $4),
     old_roles AS MATERIALIZED (
         SELECT r.oid FROM pg_roles r, adoption
-        WHERE NOT is_sealed AND r.oid NOT IN {our_roles} AND pg_has_role(r.oid, former, 'MEMBER'))
+        WHERE NOT is_sealed AND r.oid NOT IN {our_roles} AND pg_has_role(r.oid, former, 'MEMBER')),
+    ordinary_roles AS MATERIALIZED (
+        SELECT r.oid FROM pg_roles r, adoption WHERE NOT rolsuper AND rolname <> session_user AND rolname !~ '^(t_[0-9a-f]{12}|ctl_)')
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
     UNION ALL SELECT format('{event_trigger}%s', evtname), evtowner, oid FROM pg_event_trigger
@@ -58,7 +60,7 @@ const CHECK_QUERY: &str = "
           AND (d.defaclrole IN {our_roles} OR NOT EXISTS (SELECT FROM adoption))
     UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, pg_get_userbyid(p.proowner)), p.proowner, p.oid FROM pg_proc p
         WHERE p.prosecdef AND p.oid >= 16384 AND left(pg_get_userbyid(p.proowner), 14) <> $4
-          AND p.proowner NOT IN (SELECT oid FROM old_roles)
+          AND p.proowner NOT IN (SELECT oid FROM old_roles) AND p.proowner NOT IN (TABLE ordinary_roles)
           AND NOT (EXISTS (SELECT FROM adoption) AND EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'))
     UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
@@ -73,6 +75,7 @@ const CHECK_QUERY: &str = "
     UNION ALL SELECT format('relation %s is owned by %s', c.oid::regclass, pg_get_userbyid(c.relowner)), c.relowner, c.oid FROM pg_class c
         WHERE c.oid >= 16384 AND left(pg_get_userbyid(c.relowner), 14) <> $4 AND c.relkind NOT IN ('t', 'i', 'I')
           AND c.relowner NOT IN (SELECT oid FROM old_roles)
+          AND NOT (c.relkind IN ('v', 'm') AND c.relowner IN (TABLE ordinary_roles))
           AND NOT EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
           -- For an extension's composite type, pg_depend lists the type as a member, but not the type's relation.

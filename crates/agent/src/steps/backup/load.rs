@@ -107,6 +107,9 @@ async fn load_into(
     let mut session = loader.session().await?;
     prepare_for_use(context, order, &mut session, &restored.entries, &mut differences).await?;
     failpoint::at("load_database", false, Failpoint::Midway).await;
+    // An uploaded dump names the roles of another server.
+    let of_backup = if manifest.is_some() { &restored.entries[..] } else { &[] };
+    let of_old_logins = restore::old_owners::find(context.hosting.server(), of_backup);
 
     context.progress.note("verifying");
     let source = compare::Source { manifest: manifest.as_ref(), recorded, masked_rows: restored.masked_rows };
@@ -129,6 +132,13 @@ async fn load_into(
     }
     loaded.differences = differences.check(accept(order))?;
     check_isolation(context, side).await?;
+    let restricted = restore::old_owners::restore(
+        context.hosting.server(),
+        &context.tenant.id,
+        side.name(),
+        &of_old_logins,
+    )
+    .await?;
     side.mark_ready().await?;
     let mut proof = proof(loaded, &compared, indexes, &differences);
     if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
@@ -136,6 +146,7 @@ async fn load_into(
     }
     let mut warnings = manifest.map(|manifest| manifest.warnings).unwrap_or_default();
     warnings.extend(differences.refreshed);
+    warnings.extend(restricted);
     Ok(proof.with_warnings(&warnings))
 }
 

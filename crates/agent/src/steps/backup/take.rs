@@ -8,7 +8,7 @@ use reeve_database::backup::dump::{self, Snapshot};
 use reeve_database::backup::{bad_order, program, shortened, unlogged};
 use reeve_database::online::source::Source;
 use reeve_database::online::{publication, slot};
-use reeve_database::server::connect;
+use reeve_database::server::{adopted, connect};
 use reeve_database::{Error, Server, provision, roles};
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::failpoint::{self, Failpoint};
@@ -174,7 +174,10 @@ impl Attempt<'_> {
     async fn open_snapshot(&self) -> Result<(Snapshot, Option<u64>), Error> {
         let database = &self.server.database_of(&self.backup.tenant_id);
         let Some(source) = moved_source(self.context, self.order) else {
-            return Ok((Snapshot::open(&self.server, database).await?, None));
+            // A final backup must be complete, because the database is dropped afterwards.
+            let may_leave_out =
+                !self.order.is_final && adopted::is_unsealed(&self.server, &self.context.tenant.id).await?;
+            return Ok((Snapshot::open_with(&self.server, database, may_leave_out).await?, None));
         };
         if self.is_standby {
             return Err(needs_primary("a move's slot must be on the primary"));
@@ -197,6 +200,7 @@ impl Attempt<'_> {
             return Err(needs_primary("the database has unlogged tables"));
         }
         let mut warnings = self.warnings.clone();
+        warnings.extend(snapshot.left_out.warning());
         for table in shortened::in_snapshot(&mut snapshot).await? {
             let why = format!("table {table} has lost pages, so rows are missing");
             // For a point-in-time restore, only warn. A scratch server cannot be repaired, and the user may need only

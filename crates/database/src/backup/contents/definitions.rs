@@ -11,6 +11,8 @@ use crate::error::Error;
 use crate::server::adopted::with_this_tenant;
 
 pub(crate) const DEFINITIONS: &str = include_str!("definitions.sql");
+/// The part of [`DEFINITIONS`] that lists the objects to skip.
+const EXTENSION_MEMBERS: &str = "SELECT classid, objid FROM pg_depend WHERE deptype = 'e'";
 
 /// Reads the definitions, in a session of the dump role. Set `as_before_17` if the result will be compared with
 /// definitions from a server older than PostgreSQL 17.
@@ -18,8 +20,15 @@ pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<
     read_edited(session, as_before_17, &[]).await
 }
 
+/// Like [`read`], without the relations that have these OIDs.
+pub(super) async fn read_without(session: &mut PgConnection, oids: &[i64]) -> Result<Vec<Definition>, Error> {
+    let more = oids.iter().map(|oid| format!(" UNION ALL SELECT 'pg_class'::regclass::oid, {oid}::oid"));
+    let skipped: String = [EXTENSION_MEMBERS.to_owned()].into_iter().chain(more).collect();
+    read_edited(session, false, &[(EXTENSION_MEMBERS, skipped.as_str())]).await
+}
+
 /// Like [`read`], but first edits the query's text, so that a caller can leave some details out of the hashes. Each
-/// pair in `edits` is a text and its replacement. The resulting hashes must not be stored.
+/// pair in `edits` is a text and its replacement. Hashes that an edit has changed must not be stored.
 pub(crate) async fn read_edited(
     session: &mut PgConnection,
     as_before_17: bool,

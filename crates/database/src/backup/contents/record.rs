@@ -38,9 +38,10 @@ pub async fn dump(
     out: &mut DuplexStream,
     progress: &Progress,
 ) -> Result<(Contents, Vec<Table>), Error> {
-    let relations = relations::list(&mut snapshot.session).await?;
+    let mut relations = relations::list(&mut snapshot.session).await?;
+    relations.retain(|one| !one.leaf_oids.iter().any(|oid| snapshot.left_out.oids.contains(oid)));
     let mut large = LargeTables::find(snapshot, &relations).await?;
-    let exclusions: Vec<String> = large.exclusions().collect();
+    let exclusions: Vec<String> = large.exclusions().chain(snapshot.left_out.arguments()).collect();
     let mut args = vec!["--compress=0", QUOTE_ALL, "--snapshot", &snapshot.id];
     args.extend(exclusions.iter().map(String::as_str));
     let (pg_dump, archive) = dump::start(server, database, &args)?;
@@ -50,7 +51,7 @@ pub async fn dump(
         pg_dump.wait().await.map_err(dump_failed).and(recorded)
     };
     let (mut recorded, definitions) =
-        tokio::try_join!(dumping, definitions::read(&mut snapshot.session, false))?;
+        tokio::try_join!(dumping, definitions::read_without(&mut snapshot.session, &snapshot.left_out.oids))?;
     for (id, index, leaf) in std::mem::take(&mut recorded.large) {
         let (leaf, output) = (relations[index].leaf(leaf), Output::block(out, id as u32, progress).await?);
         let sum = large.read(snapshot, &leaf, &leaf.columns, true, &output).await?;

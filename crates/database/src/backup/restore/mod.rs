@@ -9,6 +9,7 @@ pub mod computed;
 pub mod imported;
 mod large_objects;
 mod null_defaults;
+pub mod old_owners;
 mod plan;
 pub mod privileges;
 mod rows;

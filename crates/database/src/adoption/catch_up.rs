@@ -10,6 +10,7 @@ use super::apply::{Editor, GONE};
 use super::gains::Gains;
 use super::logins::enlist;
 use super::other_owners;
+use super::poolers::Poolers;
 use super::record::Record;
 use super::review::some;
 use super::take_over::{survey, take_pending};
@@ -48,6 +49,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     for statement in privileges::close_all_rows(&mut editor.session).await? {
         editor.run("a table with the policy reeve_all_rows", &[statement]).await?;
     }
+    Poolers::find(&mut editor.session).await?.record(server, &mut record).await?;
     if take_pending(&mut editor, &mut record, &survey, false).await? {
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);

@@ -5,6 +5,7 @@ use reeve_domain::TenantId;
 use super::REFUSED;
 use super::apply::Editor;
 use super::other_owners;
+use super::poolers::Poolers;
 use super::record::Record;
 use super::take_over::{survey, take_pending};
 use crate::admission;
@@ -25,7 +26,8 @@ macro_rules! with_old_logins {
                 UNION SELECT r.tenant, r.datname, m.member FROM reached r JOIN pg_auth_members m ON m.roleid = r.id
                 WHERE m.member IN (TABLE others)),
             old (tenant, datname, id, name, is_administrator) AS (
-                SELECT tenant, datname, oid, rolname::text, rolsuper FROM reached JOIN pg_roles ON oid = id WHERE rolcanlogin
+                SELECT tenant, datname, oid, rolname::text, rolsuper FROM reached JOIN pg_roles ON oid = id
+                WHERE rolcanlogin AND (tenant, oid::text) NOT IN (SELECT tenant, unnest(poolers) FROM open)
                 UNION ALL SELECT tenant, datname, oid, rolname::text, true FROM open, pg_roles
                 WHERE is_used_by_account AND rolname = session_user) ",
             $query
@@ -46,13 +48,15 @@ const END_SESSIONS: &str = with_old_logins!(
     WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)"
 );
 /// The statements that end every membership of an old role in the roles of the tenant `$1`, and that revoke the old
-/// roles' privileges on its database `$2`.
+/// roles' privileges on its database `$2`. They spare the logins `$3`.
 const REVOCATIONS: &str = "SELECT DISTINCT format('REVOKE %s FROM %s', roleid::regrole, member::regrole) FROM pg_auth_members \
         WHERE starts_with(pg_get_userbyid(roleid), $1) AND roleid IN {our_roles} \
             AND member NOT IN {our_roles} AND pg_get_userbyid(member) <> session_user \
+            AND NOT (pg_get_userbyid(member)::text = ANY ($3) AND pg_get_userbyid(roleid) = $1 || '_former') \
     UNION SELECT format('REVOKE ALL ON DATABASE %I FROM %s', datname, a.grantee::regrole) FROM pg_database, aclexplode(datacl) a \
         WHERE datname = $2 AND oid IN {our_databases} AND a.grantee <> 0 \
-            AND a.grantee NOT IN {our_roles} AND pg_get_userbyid(a.grantee) <> session_user";
+            AND a.grantee NOT IN {our_roles} AND pg_get_userbyid(a.grantee) <> session_user \
+            AND pg_get_userbyid(a.grantee)::text <> ALL ($3)";
 /// Lists the old logins `$2` that can still connect to the database `$1`.
 const STILL_ADMITTED: &str = "SELECT rolname::text FROM pg_roles \
     WHERE rolname::text = ANY ($2) AND has_database_privilege(oid, $1::text, 'CONNECT') ORDER BY 1";
@@ -139,15 +143,21 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
     let mut editor = Editor::open(server, &record.database, &progress).await?;
     let (objects, account) = (editor.objects().await?, &server.connector().account);
-    let obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
-    if !obstacles.is_empty() && !record.is_sealed {
-        return Err(Error::permanent(REFUSED, obstacles.join(". ")));
+    if !record.is_sealed {
+        let poolers = Poolers::find(&mut editor.session).await?;
+        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
+        obstacles.extend(poolers.obstacle());
+        if !obstacles.is_empty() {
+            return Err(Error::permanent(REFUSED, obstacles.join(". ")));
+        }
+        poolers.record(server, &mut record).await?;
     }
     let mut logins = old_logins(server).await?;
     logins.retain(|login| login.tenant == *tenant);
     let revocations =
         sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
-    let revocations: Vec<Statement> = revocations.fetch_all(server).await?;
+    let spared = Vec::from_iter(record.poolers.iter().cloned());
+    let revocations: Vec<Statement> = revocations.bind(spared).fetch_all(server).await?;
     let statements = [vec![admission::lock(tenant)], revocations].concat();
     server.execute_ending_blockers("postgres", &statements).await?;
 

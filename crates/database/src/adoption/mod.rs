@@ -15,6 +15,7 @@
 //! | `catch_up` | Follows what the old logins change afterwards |
 //! | `other_owners` | Leaves the later objects of other old logins with their owners |
 //! | `logins` | Lists the old logins, and seals the database |
+//! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
@@ -25,6 +26,7 @@ mod logins;
 mod objects;
 mod obstacles;
 mod other_owners;
+mod poolers;
 mod record;
 mod release;
 mod renaming;
@@ -36,6 +38,7 @@ mod take_over;
 pub use self::catch_up::{catch_up, follow_history, follow_history_for_release};
 pub use self::gains::check_files;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
+pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};

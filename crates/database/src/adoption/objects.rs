@@ -6,8 +6,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sqlx::PgConnection;
 
+use super::poolers::with_lookups;
 use crate::error::{Error, UNEXPECTED_RESULT};
-use crate::identifiers::quoted;
+use crate::identifiers::{ours, quoted};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
@@ -97,7 +98,8 @@ pub(super) type Defaults = BTreeMap<(String, String), Vec<Grant>>;
 
 /// Reads every object. The session's `search_path` must hold none of the database's schemas.
 pub(super) async fn read(server: &Server, session: &mut PgConnection) -> Result<Vec<Object>, Error> {
-    let query = sqlx::query_scalar(OBJECTS).bind(server.capabilities().has(Capability::BuiltInPrivileges));
+    let query = sqlx::query_scalar(ours(with_lookups(OBJECTS)))
+        .bind(server.capabilities().has(Capability::BuiltInPrivileges));
     let rows: Vec<String> = query.fetch_all(session).await?;
     let mut objects = rows.iter().map(|row| from_json(row)).collect::<Result<Vec<Object>, _>>()?;
     objects.sort_by(|a, b| (a.kind, &a.name).cmp(&(b.kind, &b.name)));

@@ -1,8 +1,14 @@
 -- One JSON object for everything in the database that has an owner, grants or a policy's roles. Members of extensions
--- and Reeve's own objects are left out. $1: also list the built-in objects whose privileges Reeve revokes.
-WITH schemas AS (
+-- and Reeve's own objects are left out, and so are a pooler's lookup functions and a schema that holds nothing else.
+-- $1: also list the built-in objects whose privileges Reeve revokes.
+WITH lookups AS MATERIALIZED (
+{lookups}
+), schemas AS (
     SELECT tableoid, * FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
+        AND NOT (nspname <> 'public' AND oid IN (SELECT pronamespace FROM lookups) AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE (d.refclassid, d.refobjid) = (pg_namespace.tableoid, pg_namespace.oid)
+                AND NOT (d.classid = 'pg_proc'::regclass AND d.objid IN (SELECT oid FROM lookups))))
 ), owned (kind, class, id, schema, owner, acl) AS (
     SELECT 'schema', tableoid, oid, oid, nspowner, coalesce(nspacl, acldefault('n', nspowner)) FROM schemas
     UNION ALL
@@ -12,7 +18,7 @@ WITH schemas AS (
     FROM pg_class WHERE relkind IN ('r', 'p', 'f', 'S', 'v', 'm') AND oid >= 16384
     UNION ALL
     SELECT 'routine', tableoid, oid, pronamespace, proowner, coalesce(proacl, acldefault('f', proowner))
-    FROM pg_proc p WHERE oid >= 16384
+    FROM pg_proc p WHERE oid >= 16384 AND oid NOT IN (SELECT oid FROM lookups)
         -- The constructors of a range type belong to the bootstrap superuser.
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'i'))
     UNION ALL

@@ -8,11 +8,12 @@ use sqlx::PgConnection;
 
 use super::gains::Gains;
 use super::objects::{Grant, Grantee, Kind, Object};
+use super::poolers::with_lookups;
 use super::renaming::{DATABASE_OWNER, READ_AND_WRITE, stand_ins};
 use super::review::{Found, Request, some};
 use super::survey::Survey;
 use crate::error::Error;
-use crate::identifiers::{quoted, tenant_of};
+use crate::identifiers::{ours, quoted, tenant_of};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
@@ -53,8 +54,10 @@ pub(super) async fn find(
     obstacles.extend(of_row_security(server, request, found));
     obstacles.extend(of_search_path(request, found));
     obstacles.extend(of_properties(server, &found.survey));
-    let rows: Vec<(String, String)> =
-        sqlx::query_as(FORBIDDEN).bind(request.allowed_extensions).fetch_all(session).await?;
+    let rows: Vec<(String, String)> = sqlx::query_as(ours(with_lookups(FORBIDDEN)))
+        .bind(request.allowed_extensions)
+        .fetch_all(session)
+        .await?;
     let mut by_kind: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (kind, name) in rows {
         by_kind.entry(kind).or_default().push(name);
@@ -71,6 +74,10 @@ pub(super) async fn find(
                 format!("A restore would lose the {kind} {names}; drop it. A change stream can replace a publication")
             }
             "reserved schema" => format!("The schema {names} is reserved for Reeve; drop or rename it"),
+            "open lookup" => format!(
+                "The function {names} would show the tenant's logins every password; revoke it from PUBLIC, and grant \
+                 it to the pooler's login"
+            ),
             "definer of an extension" => {
                 format!("The extension's function {names} runs as its owner; make it SECURITY INVOKER")
             }

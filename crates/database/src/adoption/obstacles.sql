@@ -20,3 +20,4 @@ UNION ALL SELECT 'publication', pubname FROM pg_publication
 UNION ALL SELECT 'subscription', subname FROM pg_subscription, this WHERE subdbid = this.oid
 UNION ALL SELECT 'reserved schema', nspname FROM pg_namespace WHERE nspname IN ('_reeve', '_reeve_agent')
 UNION ALL SELECT 'large objects', '' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
+UNION ALL SELECT 'open lookup', oid::regprocedure::text FROM ({lookups}) AS f WHERE is_open

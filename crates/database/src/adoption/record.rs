@@ -4,9 +4,10 @@
 //! tenant nor an old login can change it. It has three lines, of which `server::adopted` reads the first two:
 //!
 //! ```text
-//! reeve adoption 1 open account    the format's version; open or sealed; whether the account is an old login
-//! Clinic A                         the database's name
-//! {…}                              everything else, as JSON
+//! reeve adoption 1 open account 16401    the format's version; open or sealed; `account` if the account is an old
+//!                                        login, or else `-`; the OIDs of the poolers' logins, if any
+//! Clinic A                               the database's name
+//! {…}                                    everything else, as JSON
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,9 @@ pub(super) struct Record {
     /// Whether the schema version came from the tool's history table, and not from the operator.
     pub trusts_history: bool,
     pub renaming: Renaming,
+    /// The logins that sealing spares. See `poolers`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub poolers: BTreeSet<String>,
     /// As they were before the adoption.
     pub properties: Properties,
     /// The default privileges of the former owner, before the adoption.
@@ -61,6 +65,7 @@ impl Record {
             is_used_by_account: false,
             trusts_history: true,
             renaming,
+            poolers: BTreeSet::new(),
             properties,
             defaults: defaults.into_iter().collect(),
             adopted_defaults: None,
@@ -125,7 +130,9 @@ impl Record {
     /// Calls `edit` for each place that names a role.
     fn edit_roles(&mut self, mut edit: impl FnMut(&mut String)) {
         let Renaming { owners, applications, readers, unneeded, members, .. } = &mut self.renaming;
-        for set in [applications, readers, unneeded].into_iter().chain(members.values_mut()) {
+        for set in
+            [applications, readers, unneeded, &mut self.poolers].into_iter().chain(members.values_mut())
+        {
             let mut names = Vec::from_iter(std::mem::take(set));
             names.iter_mut().for_each(&mut edit);
             set.extend(names);
@@ -145,9 +152,11 @@ impl Record {
     /// The statement that saves the record.
     pub fn statement(&self) -> Result<Statement, Error> {
         let stage = if self.is_sealed { "sealed" } else { "open" };
-        let account = if self.is_used_by_account { " account" } else { "" };
+        let account = if self.is_used_by_account { "account" } else { "-" };
+        let poolers = self.poolers.iter().filter_map(|name| self.role_ids.get(name)).map(i64::to_string);
+        let poolers = Vec::from_iter(poolers).join(",");
         let json = serde_json::to_string(self).map_err(|error| Error::permanent(REFUSED, error))?;
-        let comment = format!("{START}{stage}{account}\n{}\n{json}", self.database);
+        let comment = format!("{START}{stage} {account} {poolers}\n{}\n{json}", self.database);
         Ok(format!("COMMENT ON ROLE {} IS {}", quoted(&self.renaming.former()), literal(&comment)))
     }
 

@@ -8,6 +8,7 @@ use reeve_proto::v1::LoadDatabase;
 use reeve_schema::{Layout, Setup};
 
 use super::objects::{self, Grant, Kind, Object};
+use super::poolers::Poolers;
 use super::renaming::Renaming;
 use super::survey::Survey;
 use super::take_over::{has_default, states_grants};
@@ -108,6 +109,12 @@ pub(super) async fn examine(
         logins: logins.into_iter().collect(),
         ..Review::default()
     };
+    for pooler in Poolers::find(&mut session).await?.spared {
+        review.logins.retain(|login| *login != pooler);
+        review
+            .changes
+            .push(format!("{pooler} looks up passwords for a pooler, and can still connect after sealing"));
+    }
     let owner = found.renaming.owner();
     if let Some(channel) = request.channel.filter(|_| found.survey.is(owner, |owner| owner.is_usable)) {
         match history::versions(&mut session, owner, channel, request).await {

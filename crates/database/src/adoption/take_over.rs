@@ -11,6 +11,7 @@ use super::apply::{Editor, is_busy};
 use super::gains::Gains;
 use super::objects::{Defaults, Grant, Kind, Object, defaults_of, set_defaults};
 use super::other_owners;
+use super::poolers::Poolers;
 use super::record::Record;
 use super::renaming::{READ_AND_WRITE, Renaming};
 use super::review::{Request, examine};
@@ -78,6 +79,7 @@ pub async fn take_over(
         })
     };
     editor.change_database(wanted).await?;
+    Poolers::find(&mut editor.session).await?.record(server, &mut record).await?;
     take_pending(&mut editor, &mut record, &survey, false).await?;
     let objects = editor.objects().await?;
     editor

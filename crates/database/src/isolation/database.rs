@@ -6,6 +6,7 @@ use reeve_domain::tenant::isolation::{ObservedFinding, Rule, inside};
 
 use super::streams::{Registered, fill_subjects};
 use super::{AllowedObjects, found};
+use crate::adoption::with_lookups;
 use crate::cdc::slots::PREFIX;
 use crate::error::Error;
 use crate::server::{Server, Statement};
@@ -61,6 +62,7 @@ const CHECK_QUERY: &str = "
     UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, pg_get_userbyid(p.proowner)), p.proowner, p.oid FROM pg_proc p
         WHERE p.prosecdef AND p.oid >= 16384 AND left(pg_get_userbyid(p.proowner), 14) <> $4
           AND p.proowner NOT IN (SELECT oid FROM old_roles) AND p.proowner NOT IN (TABLE ordinary_roles)
+          AND p.oid NOT IN (SELECT f.oid FROM adoption, ({lookups}) AS f WHERE NOT is_open)
           AND NOT (EXISTS (SELECT FROM adoption) AND EXISTS (
             SELECT FROM pg_depend d WHERE d.classid = 'pg_proc'::regclass AND d.objid = p.oid AND d.deptype = 'e'))
     UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
@@ -145,13 +147,14 @@ pub async fn check(
     // reported as not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
-    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(&fill_subjects(CHECK_QUERY)))
-        .bind(&allowed.extensions)
-        .bind(PREFIX)
-        .bind(server.is_shared())
-        .bind(tenant.as_str())
-        .fetch_all(&mut session)
-        .await?;
+    let mut objects: Vec<String> =
+        sqlx::query_scalar(server.fill(&with_lookups(&fill_subjects(CHECK_QUERY))))
+            .bind(&allowed.extensions)
+            .bind(PREFIX)
+            .bind(server.is_shared())
+            .bind(tenant.as_str())
+            .fetch_all(&mut session)
+            .await?;
     let registered = registered.or_since(streams());
     objects.retain(|what| !registered.has_object(what, database, &server.connector().account));
     let system = sqlx::query_scalar(server.fill(SYSTEM)).bind(server.is_shared()).bind(tenant.as_str());

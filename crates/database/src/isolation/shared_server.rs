@@ -28,15 +28,20 @@ macro_rules! is_administrator {
     };
 }
 
-/// Whether the role with the OID `$role` is an old role of `$tenant`, and that tenant is not sealed.
+/// Whether the role with the OID `$role` is an old role of `$tenant`, and that tenant is not sealed or sealing has
+/// spared the role.
 macro_rules! is_old_role {
     ($role:literal, $tenant:literal) => {
         concat!(
-            "coalesce(pg_has_role(",
+            "(coalesce((",
+            $tenant,
+            ", ",
+            $role,
+            "::text) IN (TABLE poolers), false) OR coalesce(pg_has_role(",
             $role,
             ", (SELECT (formers ->> ",
             $tenant,
-            ")::oid FROM unsealed), 'MEMBER'), false)"
+            ")::oid FROM unsealed), 'MEMBER'), false))"
         )
     };
 }
@@ -56,6 +61,7 @@ macro_rules! check_query {
                 FROM (SELECT oid, datname, known_as, oid IN {our_databases} AS ours FROM {databases} k) AS d),
              unsealed (formers) AS MATERIALIZED (
                 SELECT jsonb_object_agg(tenant, former) FROM {adopted} a WHERE NOT is_sealed),
+             poolers AS MATERIALIZED (SELECT tenant, unnest(a.poolers) FROM {adopted} a WHERE is_sealed),
              findings (tenant, subject) AS (", $($part),*, ")
              SELECT tenant, subject FROM (SELECT DISTINCT tenant, subject FROM findings) AS each
              WHERE ($3::text IS NULL OR tenant IS NULL OR tenant = $3) AND $2::text[] IS NOT NULL

@@ -18,16 +18,17 @@ macro_rules! adopted {
     () => {
         "(SELECT left(rolname, 14) AS tenant, split_part(head, chr(10), 2)::name AS datname, c.objoid AS former, \
             split_part(split_part(head, chr(10), 1), ' ', 4) = 'sealed' AS is_sealed, \
-            split_part(split_part(head, chr(10), 1), ' ', 5) = 'account' AS is_used_by_account \
+            split_part(split_part(head, chr(10), 1), ' ', 5) = 'account' AS is_used_by_account, \
+            string_to_array(split_part(split_part(head, chr(10), 1), ' ', 6), ',') AS poolers \
         FROM pg_catalog.pg_shdescription c, pg_catalog.pg_get_userbyid(c.objoid) AS rolname, \
-            substr(c.description, 1, 120) AS head \
+            substr(c.description, 1, 300) AS head \
         WHERE c.classoid = 'pg_catalog.pg_authid'::pg_catalog.regclass \
             AND substr(rolname, 15) = '_former' AND starts_with(head, 'reeve adoption '))"
     };
 }
 
 /// A subquery with one row for each adopted tenant, of any cluster. Its columns are `tenant`, `datname`, `former` (the
-/// role's OID), `is_sealed` and `is_used_by_account`.
+/// role's OID), `is_sealed`, `is_used_by_account` and `poolers` (the OIDs of the logins that sealing spares, as text).
 pub const ADOPTED: &str = adopted!();
 
 /// An SQL expression of type `text` for the id of the tenant whose database, or side database, the session is in.

@@ -9,11 +9,11 @@ use sqlx::PgConnection;
 use super::apply::{Editor, GONE};
 use super::gains::Gains;
 use super::logins::enlist;
-use super::other_owners;
 use super::poolers::Poolers;
 use super::record::Record;
 use super::review::some;
 use super::take_over::{survey, take_pending};
+use super::{old_tool, other_owners};
 use crate::error::Error;
 use crate::identifiers::{literal, tenants_own};
 use crate::progress::Progress;
@@ -54,6 +54,9 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);
         record.save(server).await?;
+    }
+    if survey.is(record.renaming.owner(), |owner| owner.is_usable) {
+        old_tool::catch_up(&mut editor, &mut record, &survey).await?;
     }
     other_owners::share_with_dump(&mut editor, &record.renaming, &survey).await?;
     // Otherwise a later migration's REVOKE from a mapped role would miss these grants.

@@ -13,6 +13,7 @@
 //! | `record` | Keeps the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
+//! | `old_tool` | Lets the team's migration tool go on working |
 //! | `other_owners` | Leaves the later objects of other old logins with their owners |
 //! | `logins` | Lists the old logins, and seals the database |
 //! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
@@ -25,6 +26,7 @@ mod history;
 mod logins;
 mod objects;
 mod obstacles;
+mod old_tool;
 mod other_owners;
 mod poolers;
 mod record;

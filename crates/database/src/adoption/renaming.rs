@@ -55,11 +55,7 @@ impl Renaming {
                 .grantees(&renaming.applications)
                 .any(|role| !object.access.privileges_of(role).is_empty())
         });
-        let is_public = objects.iter().any(|object| {
-            (matches!(object.kind, Kind::Table | Kind::View) || object.runs_as_owner && !object.is_trigger)
-                && !object.access.privileges(&Grantee::Public).is_empty()
-        });
-        let users = users(survey, &named, &renaming.owners, is_public);
+        let users = users(survey, &named, &renaming.owners, is_public(objects));
         let stand_ins =
             |roles: &BTreeSet<String>| roles.iter().flat_map(|role| stand_ins(survey, role)).collect();
         let owners = renaming.owners.iter().filter(|role| !survey.is(role, |role| role.is_exempt()));
@@ -141,7 +137,10 @@ impl Renaming {
                 grants.iter().map(|one| rename(one).map_or(one.clone(), |role| Grant::of_role(&role, "")));
             return Access::new("", roles);
         }
-        let mut wanted: Vec<Grant> = grants.iter().flat_map(|grant| self.rename(object, grant)).collect();
+        // The tenant's owner role gets the privileges that the owner has, whatever it was granted until then.
+        let ddl = self.ddl();
+        let kept = grants.iter().filter(|grant| grant.role() != Some(ddl.as_str()));
+        let mut wanted: Vec<Grant> = kept.flat_map(|grant| self.rename(object, grant)).collect();
         if object.kind == Kind::BuiltIn {
             wanted.extend((object.keyword == "LANGUAGE").then(|| Grant::of_role(&self.ddl(), "USAGE")));
             return Access::new(owner, wanted);
@@ -309,6 +308,17 @@ fn named_roles(survey: &Survey, objects: &[Object]) -> BTreeSet<String> {
     let owners = objects.iter().filter(|object| !matches!(object.kind, Kind::BuiltIn | Kind::Defaults));
     let owners = owners.map(|object| object.access.owner.as_str());
     grantees.chain(owners).filter(|name| survey.roles.contains_key(*name)).map(str::to_owned).collect()
+}
+
+/// Whether any role that connects can reach some rows.
+fn is_public(objects: &[Object]) -> bool {
+    let is_open = |object: &&Object| !object.access.privileges(&Grantee::Public).is_empty();
+    let schemas = objects.iter().filter(|one| one.kind == Kind::Schema).filter(is_open);
+    let starts: Vec<String> = schemas.map(|schema| format!("{}.", schema.name)).collect();
+    objects.iter().filter(is_open).any(|one| {
+        (matches!(one.kind, Kind::Table | Kind::View) || one.runs_as_owner && !one.is_trigger)
+            && starts.iter().any(|start| one.name.starts_with(start.as_str()))
+    })
 }
 
 /// The roles that go on connecting. Those are all that can, except other customers' logins, which have privileges in

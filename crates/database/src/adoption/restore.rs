@@ -51,6 +51,7 @@ pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) ->
         // The former owner gives its new objects the same grants as the tenant's owner role does.
         let objects = editor.objects().await?;
         statements.extend(set_defaults(&objects, renaming.owner(), &defaults_of(&objects, &renaming.ddl())));
+        statements.extend(super::old_tool::share_new_objects(renaming, &found));
     }
     editor.run("the settings of the adopted database", &statements).await
 }

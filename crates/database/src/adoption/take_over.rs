@@ -10,12 +10,12 @@ use super::REFUSED;
 use super::apply::{Editor, is_busy};
 use super::gains::Gains;
 use super::objects::{Defaults, Grant, Kind, Object, defaults_of, set_defaults};
-use super::other_owners;
 use super::poolers::Poolers;
 use super::record::Record;
 use super::renaming::{READ_AND_WRITE, Renaming};
 use super::review::{Request, examine};
 use super::survey::Survey;
+use super::{old_tool, other_owners};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
@@ -216,6 +216,8 @@ fn prepare_for_migrations(
         add_usual(&mut of_owner, &renaming.group());
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
+    statements.extend(old_tool::share_new_objects(renaming, survey));
+    statements.extend(old_tool::switch_role_for_prisma(renaming, objects, &channel.setup));
     statements
 }
 

@@ -20,21 +20,21 @@ use reeve_schema::{File, Kind, Layout, Migration, Setup};
 use crate::fixture::{ADMIN, Account, Postgres, run, spec};
 
 /// The team's roles. `owner` runs the migrations. `stranger` belongs to another customer.
-const ROLES: &str = "CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN; CREATE ROLE \"Report-1\" LOGIN; \
+pub const ROLES: &str = "CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN; CREATE ROLE \"Report-1\" LOGIN; \
     CREATE ROLE stranger LOGIN; CREATE ROLE helper; GRANT owner, helper TO admin";
 
 #[derive(Default)]
-struct Case {
-    name: &'static str,
-    roles: &'static [(&'static str, Role)],
+pub struct Case {
+    pub name: &'static str,
+    pub roles: &'static [(&'static str, Role)],
     /// Run by `owner` before the first migration. `$db` is the database.
-    by_hand: &'static str,
-    before: &'static str,
-    after: &'static str,
+    pub by_hand: &'static str,
+    pub before: &'static str,
+    pub after: &'static str,
     /// The application's login, and a query whose one value must not change. It also has to work after `after`.
-    query: (&'static str, &'static str, &'static str),
+    pub query: (&'static str, &'static str, &'static str),
     /// A statement of the application on what `after` creates.
-    later: &'static str,
+    pub later: &'static str,
 }
 
 fn cases() -> [Case; 4] {
@@ -113,6 +113,7 @@ async fn a_released_database_equals_one_that_its_owner_migrated() {
     for account in [Account::Ordinary, Account::SharedSuperuser] {
         let postgres = &Postgres::start(account).await;
         postgres.as_operator(ROLES).await;
+        postgres.as_operator("CREATE DATABASE elsewhere OWNER stranger").await;
         for case in cases() {
             adopt_migrate_and_release(postgres, &case).await;
         }
@@ -312,7 +313,7 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
     assert_eq!(as_role(postgres, "owner", "clinic", copied).await.unwrap(), ["{app.org=a}"]);
 }
 
-fn channel(case: &Case) -> Channel {
+pub fn channel(case: &Case) -> Channel {
     let mut setup = Setup::from(Layout::Numbered);
     setup.roles = RoleMap::default();
     case.roles.iter().for_each(|(name, role)| setup.roles.add(name, *role));
@@ -337,13 +338,13 @@ fn channel(case: &Case) -> Channel {
     }
 }
 
-async fn create(postgres: &Postgres, database: &str, sql: &str) {
+pub async fn create(postgres: &Postgres, database: &str, sql: &str) {
     postgres.as_operator(&format!("CREATE DATABASE {} OWNER owner", quoted(database))).await;
     let sql = format!("SET search_path = public; {}", sql.replace("$db", &quoted(database)));
     as_role(postgres, "owner", database, &sql).await.unwrap();
 }
 
-async fn adopt(postgres: &Postgres, database: &str, channel: &Channel) -> Result<TenantSpec, Error> {
+pub async fn adopt(postgres: &Postgres, database: &str, channel: &Channel) -> Result<TenantSpec, Error> {
     adopt_at(postgres, database, channel, Some(1)).await
 }
 
@@ -371,17 +372,22 @@ async fn adopt_at(
     Ok(tenant)
 }
 
-async fn release(postgres: &Postgres, tenant: &TenantId) {
+pub async fn release(postgres: &Postgres, tenant: &TenantId) {
     adoption::release(&postgres.server, tenant, &Progress::default()).await.unwrap();
     tenant_roles::remove(&postgres.server, tenant).await.unwrap();
 }
 
-async fn as_role(postgres: &Postgres, role: &str, database: &str, sql: &str) -> Result<Vec<String>, Error> {
+pub async fn as_role(
+    postgres: &Postgres,
+    role: &str,
+    database: &str,
+    sql: &str,
+) -> Result<Vec<String>, Error> {
     let mut session = postgres.operator.control(database).await?;
     run(&mut session, &format!("SET SESSION AUTHORIZATION {}; {sql}", quoted(role))).await
 }
 
-async fn can_connect(postgres: &Postgres, role: &str, database: &str) -> bool {
+pub async fn can_connect(postgres: &Postgres, role: &str, database: &str) -> bool {
     let query = sqlx::query_scalar("SELECT has_database_privilege($1::name, $2::text, 'CONNECT')");
     query.bind(role).bind(database).fetch_one(&postgres.operator).await.unwrap()
 }

@@ -38,6 +38,7 @@ mod decoding;
 mod logins;
 mod migrations;
 mod move_source;
+mod old_logins;
 mod partitions;
 mod provision;
 mod sequences;

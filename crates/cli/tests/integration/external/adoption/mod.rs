@@ -3,6 +3,7 @@
 mod dev;
 mod faults;
 mod histories;
+mod neighbours;
 mod team;
 mod varieties;
 mod whole_tenant;
@@ -61,6 +62,7 @@ async fn databases_are_adopted_sealed_and_released() -> Result<()> {
     let left = app.admin.json("tenant ls", 0)?;
     ensure!(left["tenants"][0].is_null(), "{left}");
     external.expect_foreign_unchanged().await?;
+    neighbours::work_as_before(&external).await?;
     drop(app);
     external.fleet.shutdown().await
 }

@@ -469,7 +469,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "ADOPTION_REFUSED",
-        "The database cannot be adopted or released as it is.",
+        "The database cannot be adopted as it is, or an adopted one cannot be migrated, sealed or released.",
         "Follow the message, and repeat the command. `reeve tenant adopt --dry-run` lists every obstacle to an adoption.",
     ),
     (

@@ -5,16 +5,19 @@ use reeve_domain::TenantId;
 use reeve_proto::v1::LoadDatabase;
 use sqlx::PgConnection;
 
-use super::apply::Editor;
+use super::apply::{Editor, GONE};
+use super::gains::Gains;
 use super::logins::enlist;
+use super::poolers::Poolers;
 use super::record::Record;
 use super::review::some;
 use super::take_over::{survey, take_pending};
+use super::{old_tool, other_owners};
 use crate::error::Error;
 use crate::identifiers::literal;
 use crate::progress::Progress;
 use crate::provision;
-use crate::schema::privileges::partitions;
+use crate::schema::privileges::{self, partitions};
 use crate::schema::records::Records;
 use crate::schema::{Channel, baseline};
 use crate::server::Server;
@@ -41,16 +44,27 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     };
     let survey = survey(server, &record.database).await?;
     let mut editor = Editor::open(server, &record.database, progress).await?;
-    if take_pending(&mut editor, &mut record, &survey).await? {
+    privileges::create_login_group(server, tenant).await?;
+    for statement in privileges::close_all_rows(&mut editor.session).await? {
+        editor.run("a table with the policy reeve_all_rows", &[statement]).await?;
+    }
+    Poolers::find(&mut editor.session).await?.record(server, &mut record).await?;
+    if take_pending(&mut editor, &mut record, &survey, false).await? {
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);
         record.save(server).await?;
     }
+    if survey.is(record.renaming.owner(), |owner| owner.is_usable) {
+        old_tool::catch_up(&mut editor, &mut record, &survey).await?;
+    }
+    other_owners::share_with_dump(&mut editor, &record.renaming, &survey).await?;
     // Otherwise a later migration's REVOKE from a mapped role would miss these grants.
     let is_ours = |owner: &str| record.renaming.is_tenants(owner);
+    let gains = Gains::new(&record.renaming, &survey);
     editor
         .change_each(|one| {
-            (one.is_content() && is_ours(&one.access.owner)).then(|| record.renaming.remap(one))
+            (one.is_content() && is_ours(&one.access.owner))
+                .then(|| gains.avoid(one, record.renaming.remap(one)))
         })
         .await?;
     editor.run("the large objects", &[SHARE_LARGE_OBJECTS.replace("$group", &literal(tenant.as_str()))]).await

@@ -3,10 +3,15 @@
 use reeve_domain::TenantId;
 
 use super::REFUSED;
+use super::apply::Editor;
+use super::other_owners;
+use super::poolers::Poolers;
 use super::record::Record;
+use super::take_over::{survey, take_pending};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::quoted;
+use crate::progress::Progress;
 use crate::server::{Server, Statement};
 
 /// The CTE `old (tenant, datname, id, name, is_administrator)`. The agent's account is a member of the former owners,
@@ -21,7 +26,8 @@ macro_rules! with_old_logins {
                 UNION SELECT r.tenant, r.datname, m.member FROM reached r JOIN pg_auth_members m ON m.roleid = r.id
                 WHERE m.member IN (TABLE others)),
             old (tenant, datname, id, name, is_administrator) AS (
-                SELECT tenant, datname, oid, rolname::text, rolsuper FROM reached JOIN pg_roles ON oid = id WHERE rolcanlogin
+                SELECT tenant, datname, oid, rolname::text, rolsuper FROM reached JOIN pg_roles ON oid = id
+                WHERE rolcanlogin AND (tenant, oid::text) NOT IN (SELECT tenant, unnest(poolers) FROM open)
                 UNION ALL SELECT tenant, datname, oid, rolname::text, true FROM open, pg_roles
                 WHERE is_used_by_account AND rolname = session_user) ",
             $query
@@ -42,13 +48,15 @@ const END_SESSIONS: &str = with_old_logins!(
     WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)"
 );
 /// The statements that end every membership of an old role in the roles of the tenant `$1`, and that revoke the old
-/// roles' privileges on its database `$2`.
+/// roles' privileges on its database `$2`. They spare the logins `$3`.
 const REVOCATIONS: &str = "SELECT DISTINCT format('REVOKE %s FROM %s', roleid::regrole, member::regrole) FROM pg_auth_members \
         WHERE starts_with(pg_get_userbyid(roleid), $1) AND roleid IN {our_roles} \
             AND member NOT IN {our_roles} AND pg_get_userbyid(member) <> session_user \
+            AND NOT (pg_get_userbyid(member)::text = ANY ($3) AND pg_get_userbyid(roleid) = $1 || '_former') \
     UNION SELECT format('REVOKE ALL ON DATABASE %I FROM %s', datname, a.grantee::regrole) FROM pg_database, aclexplode(datacl) a \
         WHERE datname = $2 AND oid IN {our_databases} AND a.grantee <> 0 \
-            AND a.grantee NOT IN {our_roles} AND pg_get_userbyid(a.grantee) <> session_user";
+            AND a.grantee NOT IN {our_roles} AND pg_get_userbyid(a.grantee) <> session_user \
+            AND pg_get_userbyid(a.grantee)::text <> ALL ($3)";
 /// Lists the old logins `$2` that can still connect to the database `$1`.
 const STILL_ADMITTED: &str = "SELECT rolname::text FROM pg_roles \
     WHERE rolname::text = ANY ($2) AND has_database_privilege(oid, $1::text, 'CONNECT') ORDER BY 1";
@@ -56,10 +64,12 @@ const END_REFUSED: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_a
     WHERE datname = $1 AND backend_type IN ('client backend', 'walsender') AND usesysid NOT IN {our_roles} \
         AND NOT has_database_privilege(usesysid, datid, 'CONNECT')";
 
-/// Lists the roles that someone else has allowed to connect to the database `$1`.
+/// Lists the roles that someone else has allowed to connect to the database `$1` of the tenant `$2`.
 const ADMITTED_BY_OTHERS: &str = "SELECT DISTINCT rolname::text FROM pg_database d, aclexplode(datacl) a, pg_roles r \
     WHERE datname = $1 AND d.oid IN {our_databases} AND a.privilege_type = 'CONNECT' AND r.oid = a.grantee \
-        AND r.oid NOT IN {our_roles} AND rolname <> session_user AND NOT rolsuper AND rolname !~ '^(t_[0-9a-f]{12}|pg_)'";
+        AND r.oid NOT IN {our_roles} AND rolname <> session_user AND NOT rolsuper AND rolname !~ '^(t_[0-9a-f]{12}|pg_)' \
+        AND NOT EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND roleid = to_regrole($2 || '_former')::oid \
+            AND NOT r.rolinherit AND NOT pg_has_role(member, roleid, 'USAGE'))";
 
 /// A login from before the adoption that can connect to the tenant's database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +116,7 @@ pub async fn set_admission(server: &Server, tenant: &TenantId, is_open: bool) ->
 /// then refuses them too, and a release keeps their privilege.
 pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = sqlx::query_scalar(server.fill(ADMITTED_BY_OTHERS)).bind(server.database(tenant));
-    let roles: Vec<String> = query.fetch_all(server).await?;
+    let roles: Vec<String> = query.bind(tenant.as_str()).fetch_all(server).await?;
     if roles.is_empty() {
         return Ok(());
     }
@@ -121,6 +131,7 @@ pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Err
     statements.extend(
         roles.iter().map(|role| format!("REVOKE CONNECT ON DATABASE {database} FROM {}", quoted(role))),
     );
+    statements.push(admission::follow(server, tenant));
     server.execute_ending_blockers("postgres", &statements).await
 }
 
@@ -129,11 +140,24 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let Some(mut record) = Record::read(server, tenant).await? else {
         return Err(Error::permanent(REFUSED, "the server has no record of this tenant's adoption"));
     };
+    let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
+    let mut editor = Editor::open(server, &record.database, &progress).await?;
+    let (objects, account) = (editor.objects().await?, &server.connector().account);
+    if !record.is_sealed {
+        let poolers = Poolers::find(&mut editor.session).await?;
+        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
+        obstacles.extend(poolers.obstacle());
+        if !obstacles.is_empty() {
+            return Err(Error::permanent(REFUSED, obstacles.join(". ")));
+        }
+        poolers.record(server, &mut record).await?;
+    }
     let mut logins = old_logins(server).await?;
     logins.retain(|login| login.tenant == *tenant);
     let revocations =
         sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
-    let revocations: Vec<Statement> = revocations.fetch_all(server).await?;
+    let spared = Vec::from_iter(record.poolers.iter().cloned());
+    let revocations: Vec<Statement> = revocations.bind(spared).fetch_all(server).await?;
     let statements = [vec![admission::lock(tenant)], revocations].concat();
     server.execute_ending_blockers("postgres", &statements).await?;
 
@@ -143,7 +167,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let left: Vec<String> =
         sqlx::query_scalar(STILL_ADMITTED).bind(&record.database).bind(names).fetch_all(server).await?;
     if !left.is_empty() {
-        server.in_one_transaction("postgres", &record.memberships(server, |_| true)).await?;
+        let (lock, follow) = (admission::lock(tenant), admission::follow(server, tenant));
+        let undo = [vec![lock], record.memberships(server, |_| true), vec![follow]].concat();
+        server.in_one_transaction("postgres", &undo).await?;
         let why = format!(
             "{} can still connect to database {}, through a grant or a membership that Reeve did not make; revoke \
              it on the server",
@@ -153,6 +179,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
         return Err(Error::permanent(REFUSED, why));
     }
     sqlx::query(server.fill(END_REFUSED)).bind(&record.database).execute(server).await?;
+    if !record.is_sealed && take_pending(&mut editor, &mut record, &survey, true).await? {
+        record.finish(&editor.objects().await?);
+    }
     record.is_sealed = true;
     record.save(server).await?;
     // A login that had passed PostgreSQL's check before the revocation shows its session only now.

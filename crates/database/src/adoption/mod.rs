@@ -8,20 +8,28 @@
 //! |---|---|
 //! | `survey`, `objects` | Read the database, its objects and the server's roles |
 //! | `renaming` | Decides which role replaces which, in both directions |
+//! | `gains` | Finds what an old login would gain from the roles that are mapped with its own |
 //! | `review`, `obstacles`, `history` | Find the obstacles, and describe the changes |
 //! | `record` | Keeps the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
+//! | `old_tool` | Lets the team's migration tool go on working |
+//! | `other_owners` | Leaves the later objects of other old logins with their owners |
 //! | `logins` | Lists the old logins, and seals the database |
 //! | `session_counts` | Counts the sessions of unsealed databases |
+//! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
 mod catch_up;
+mod gains;
 mod history;
 mod logins;
 mod objects;
 mod obstacles;
+mod old_tool;
+mod other_owners;
+mod poolers;
 mod record;
 mod release;
 mod renaming;
@@ -32,7 +40,9 @@ mod survey;
 mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history_for_release};
+pub use self::gains::check_files;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
+pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};

@@ -1,8 +1,14 @@
 -- One JSON object for everything in the database that has an owner, grants or a policy's roles. Members of extensions
--- and Reeve's own objects are left out. $1: also list the built-in objects whose privileges Reeve revokes.
-WITH schemas AS (
+-- and Reeve's own objects are left out, and so are a pooler's lookup functions and a schema that holds nothing else.
+-- $1: also list the built-in objects whose privileges Reeve revokes.
+WITH lookups AS MATERIALIZED (
+{lookups}
+), schemas AS (
     SELECT tableoid, * FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
+        AND NOT (nspname <> 'public' AND oid IN (SELECT pronamespace FROM lookups) AND NOT EXISTS (
+            SELECT FROM pg_depend d WHERE (d.refclassid, d.refobjid) = (pg_namespace.tableoid, pg_namespace.oid)
+                AND NOT (d.classid = 'pg_proc'::regclass AND d.objid IN (SELECT oid FROM lookups))))
 ), owned (kind, class, id, schema, owner, acl) AS (
     SELECT 'schema', tableoid, oid, oid, nspowner, coalesce(nspacl, acldefault('n', nspowner)) FROM schemas
     UNION ALL
@@ -12,7 +18,7 @@ WITH schemas AS (
     FROM pg_class WHERE relkind IN ('r', 'p', 'f', 'S', 'v', 'm') AND oid >= 16384
     UNION ALL
     SELECT 'routine', tableoid, oid, pronamespace, proowner, coalesce(proacl, acldefault('f', proowner))
-    FROM pg_proc p WHERE oid >= 16384
+    FROM pg_proc p WHERE oid >= 16384 AND oid NOT IN (SELECT oid FROM lookups)
         -- The constructors of a range type belong to the bootstrap superuser.
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'i'))
     UNION ALL
@@ -50,9 +56,11 @@ SELECT json_build_object('kind', o.kind, 'name', i.identity, 'short_name', coale
     'follows_table', c.relkind IS NOT DISTINCT FROM 'S' AND EXISTS (SELECT FROM pg_depend
         WHERE (classid, objid, refclassid) = (o.class, o.id, o.class) AND deptype IN ('a', 'i')),
     'is_partition', coalesce(c.relispartition, false),
+    'has_rules', o.kind = 'table' AND EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid),
     'has_row_security', coalesce(c.relrowsecurity, false),
     'forces_row_security', coalesce(c.relrowsecurity AND c.relforcerowsecurity, false),
     'runs_as_owner', coalesce(p.prosecdef, false),
+    'is_trigger', coalesce(p.prorettype = 'trigger'::regtype, false),
     'writes_as_owner', coalesce(p.prosecdef AND p.provolatile = 'v' AND p.prorettype <> 'trigger'::regtype, false))::text
 FROM listed o CROSS JOIN LATERAL pg_identify_object(o.class, o.id, 0) i
     LEFT JOIN pg_class c ON (c.tableoid, c.oid) = (o.class, o.id)
@@ -71,6 +79,7 @@ WHERE i.identity IS NOT NULL
 UNION ALL
 SELECT json_build_object('kind', 'policy', 'keyword', 'POLICY', 'name', format('%I ON %s', polname, polrelid::regclass),
     'table', polrelid::regclass::text, 'is_permissive', polpermissive,
+    'forces_row_security', (SELECT relrowsecurity AND relforcerowsecurity FROM pg_class WHERE oid = polrelid),
     'access', json_build_object('owner', '', 'grants', (SELECT json_agg(json_build_object('privilege', '', 'to',
         CASE role WHEN 0 THEN '"public"' ELSE json_build_object('role', pg_get_userbyid(role)) END)) FROM unnest(polroles) AS role)))::text
 FROM pg_policy JOIN listed o ON (o.kind, o.id) = ('table', polrelid)

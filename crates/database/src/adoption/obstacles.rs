@@ -6,12 +6,14 @@ use reeve_schema::WithoutPolicies;
 use reeve_schema::roles::flag;
 use sqlx::PgConnection;
 
+use super::gains::Gains;
 use super::objects::{Grant, Grantee, Kind, Object};
+use super::poolers::with_lookups;
 use super::renaming::{DATABASE_OWNER, READ_AND_WRITE, stand_ins};
 use super::review::{Found, Request, some};
 use super::survey::Survey;
 use crate::error::Error;
-use crate::identifiers::{quoted, tenant_of};
+use crate::identifiers::{ours, quoted, tenant_of};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
@@ -47,12 +49,15 @@ pub(super) async fn find(
 ) -> Result<Vec<String>, Error> {
     let mut obstacles = of_owners(server, found);
     obstacles.extend(of_members(server, found));
+    obstacles.extend(of_gains(found));
     obstacles.extend(of_privileged_owners(request, found));
     obstacles.extend(of_row_security(server, request, found));
     obstacles.extend(of_search_path(request, found));
     obstacles.extend(of_properties(server, &found.survey));
-    let rows: Vec<(String, String)> =
-        sqlx::query_as(FORBIDDEN).bind(request.allowed_extensions).fetch_all(session).await?;
+    let rows: Vec<(String, String)> = sqlx::query_as(ours(with_lookups(FORBIDDEN)))
+        .bind(request.allowed_extensions)
+        .fetch_all(session)
+        .await?;
     let mut by_kind: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (kind, name) in rows {
         by_kind.entry(kind).or_default().push(name);
@@ -69,6 +74,10 @@ pub(super) async fn find(
                 format!("A restore would lose the {kind} {names}; drop it. A change stream can replace a publication")
             }
             "reserved schema" => format!("The schema {names} is reserved for Reeve; drop or rename it"),
+            "open lookup" => format!(
+                "The function {names} would show the tenant's logins every password; revoke it from PUBLIC, and grant \
+                 it to the pooler's login"
+            ),
             "definer of an extension" => {
                 format!("The extension's function {names} runs as its owner; make it SECURITY INVOKER")
             }
@@ -140,17 +149,19 @@ fn would_gain(role: &str, object: &Object) -> bool {
     }
 }
 
-/// Each old role must keep its privileges through a membership, and get no others.
-fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> Vec<String> {
+/// Each old role must keep its privileges through a membership, and no other login may come in with it.
+fn of_members(server: &Server, Found { survey, renaming, .. }: &Found) -> Vec<String> {
     let mut obstacles = Vec::new();
     if server.connector().major < 16 {
-        let members = renaming.members.values().flatten();
+        // Without inheriting, a member of the role `…_former` still connects. See `admission`.
+        let members = renaming.members.iter().filter(|(role, _)| **role != renaming.former());
+        let members = members.flat_map(|(_, members)| members);
         let names = some(
             members.filter(|name| survey.is(name, |role| !role.inherits && !role.is_superuser)).cloned(),
         );
         if !names.is_empty() {
             obstacles.push(format!(
-                "{names} has NOINHERIT, and would be locked out; adopt on PostgreSQL 16 or later"
+                "{names} has NOINHERIT, and would lose its privileges; give it INHERIT, or adopt on PostgreSQL 16 or later"
             ));
         }
     }
@@ -165,17 +176,6 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
             ));
         }
     }
-    for roles in [&renaming.applications, &renaming.readers] {
-        let roles: Vec<&String> = renaming.grantees(roles).collect();
-        let differ = |object: &Object| {
-            object.is_content()
-                && BTreeSet::from_iter(roles.iter().map(|role| object.access.privileges_of(role))).len() > 1
-        };
-        if objects.iter().any(differ) {
-            let names = some(roles.iter().map(|role| (*role).clone()));
-            obstacles.push(format!("The channel maps {names} to one role, so each would gain the other's grants; make those equal"));
-        }
-    }
     for name in
         renaming.unneeded.iter().filter(|name| survey.logins_of(name).any(|(_, login)| login.can_connect))
     {
@@ -184,6 +184,36 @@ fn of_members(server: &Server, Found { survey, objects, renaming }: &Found) -> V
         ));
     }
     obstacles
+}
+
+/// No old role may get the grants or the policies of another.
+fn of_gains(Found { survey, objects, renaming }: &Found) -> Vec<String> {
+    let gains = Gains::new(renaming, survey);
+    let mut by_role: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for object in objects {
+        let (after, label) = match object.kind {
+            Kind::Database | Kind::BuiltIn => continue,
+            Kind::Defaults if !renaming.is_owner(&object.access.owner) => continue,
+            Kind::Defaults => (renaming.remap(object), format!("later {}", object.keyword.to_lowercase())),
+            _ => (renaming.forward(object, survey), object.label()),
+        };
+        for (_, (role, _)) in gains.find(object, &after) {
+            by_role.entry(role).or_default().push(label.clone());
+        }
+    }
+    let obstacle = |(role, labels): (&String, Vec<String>)| match renaming.is_owner(role) {
+        true => format!(
+            "Row-level security is forced, so the application's {} would also apply to the owner {role}; add {role} \
+             to the policy, or make it a member of the application's role",
+            some(labels)
+        ),
+        false => format!(
+            "{role} would share a tenant's role, and so gain {}; give the roles that the channel maps together the \
+             same grants and policies, or map fewer",
+            some(labels)
+        ),
+    };
+    by_role.into_iter().map(obstacle).collect()
 }
 
 /// A view or a `SECURITY DEFINER` function loses what its owner has beyond ownership.
@@ -230,7 +260,8 @@ fn of_row_security(
     Found { survey, objects, renaming }: &Found,
 ) -> Vec<String> {
     let mut obstacles = Vec::new();
-    let forced = some(objects.iter().filter(|one| one.forces_row_security).map(|table| table.name.clone()));
+    let forced = objects.iter().filter(|one| one.kind == Kind::Table && one.forces_row_security);
+    let forced = some(forced.map(|table| table.name.clone()));
     if !forced.is_empty() && !server.capabilities().has(Capability::BypassRls) {
         obstacles.push(format!(
             "Row-level security is forced on {forced}, so a backup needs an agent's account with BYPASSRLS, on \
@@ -250,7 +281,7 @@ fn of_row_security(
         ));
     }
     let (group, choice) = (renaming.group(), channel.setup.without_policies);
-    let (mut hidden, mut opened) = (Vec::new(), Vec::new());
+    let mut hidden = Vec::new();
     for table in objects.iter().filter(|one| one.has_row_security && !one.is_partition) {
         let own: Vec<&&Object> = policies.iter().filter(|policy| policy.table == table.name).collect();
         let admits = |policy: &&&Object| {
@@ -263,11 +294,6 @@ fn of_row_security(
             Some(WithoutPolicies::Allow) if own.is_empty() && table.forces_row_security => {
                 hidden.push(table.name.clone())
             }
-            Some(WithoutPolicies::Allow)
-                if own.is_empty() && table.access.grants.iter().any(|one| one.to != Grantee::Owner) =>
-            {
-                opened.push(table.name.clone());
-            }
             _ => {}
         }
     }
@@ -276,13 +302,6 @@ fn of_row_security(
             "Row-level security would hide every row of {} from the tenant's logins; add a policy, or choose with \
              `reeve schema push --tables-without-policies`",
             some(hidden)
-        ));
-    }
-    if !opened.is_empty() {
-        obstacles.push(format!(
-            "The channel's --tables-without-policies allow would show {} to roles that see no row now; revoke \
-             their grants, or add a policy",
-            some(opened)
         ));
     }
     obstacles

@@ -8,9 +8,10 @@ use reeve_proto::v1::LoadDatabase;
 use reeve_schema::{Layout, Setup};
 
 use super::objects::{self, Grant, Kind, Object};
+use super::poolers::Poolers;
 use super::renaming::Renaming;
 use super::survey::Survey;
-use super::take_over::{has_default, states_grants, unlisted_applications};
+use super::take_over::{has_default, states_grants};
 use super::{history, obstacles};
 use crate::error::Error;
 use crate::schema::Channel;
@@ -108,6 +109,12 @@ pub(super) async fn examine(
         logins: logins.into_iter().collect(),
         ..Review::default()
     };
+    for pooler in Poolers::find(&mut session).await?.spared {
+        review.logins.retain(|login| *login != pooler);
+        review
+            .changes
+            .push(format!("{pooler} looks up passwords for a pooler, and can still connect after sealing"));
+    }
     let owner = found.renaming.owner();
     if let Some(channel) = request.channel.filter(|_| found.survey.is(owner, |owner| owner.is_usable)) {
         match history::versions(&mut session, owner, channel, request).await {
@@ -149,7 +156,7 @@ impl Found {
                 .filter(|(name, role)| role.can_log_in && !role.is_exempt() && !logins.contains(*name));
             changes.push(match others.count() {
                 0 => "PUBLIC loses CONNECT".to_owned(),
-                _ => "PUBLIC loses CONNECT. Logins that have no privilege in the database can no longer connect".to_owned(),
+                _ => "PUBLIC loses CONNECT. Logins that have privileges only in other databases can no longer connect".to_owned(),
             });
         }
         let has =
@@ -192,11 +199,10 @@ impl Found {
             ));
         }
         if let Some(channel) = request.channel {
-            let (defaults, followers) = (
-                renaming.forward_defaults(&self.objects),
-                unlisted_applications(renaming, &self.objects, channel),
-            );
-            if states_grants(renaming, &defaults, channel) && !has_default(&defaults, &renaming.group()) {
+            let defaults = renaming.forward_defaults(&self.objects);
+            if states_grants(renaming, survey, &self.objects, channel)
+                && !has_default(&defaults, &renaming.group())
+            {
                 let warning = "A later migration must grant its tables to the application, as before: the tenant's logins \
                      get no automatic grants";
                 warnings.push(warning.to_owned());
@@ -204,11 +210,9 @@ impl Found {
             let tables = self.objects.iter().filter(|one| one.kind == Kind::Table);
             let grantees: BTreeSet<&str> =
                 tables.flat_map(|table| &table.access.grants).filter_map(Grant::role).collect();
-            let left_out = grantees.into_iter().filter(|role| {
-                renaming.in_policies(role).is_none()
-                    && !followers.contains(*role)
-                    && !has_default(&defaults, role)
-            });
+            let left_out = grantees
+                .into_iter()
+                .filter(|role| renaming.in_policies(role).is_none() && !has_default(&defaults, role));
             warnings.extend(left_out.map(|role| {
                 let writes = self.objects.iter().any(|one| one.access.privileges_of(role).contains("INSERT"));
                 format!(

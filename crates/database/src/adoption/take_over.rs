@@ -1,7 +1,5 @@
 //! Hands an existing database to a tenant's roles. Every part can be repeated, and `release` undoes any part.
 
-use std::collections::BTreeSet;
-
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_schema::Grants;
@@ -10,14 +8,18 @@ use sqlx::{Connection, PgConnection};
 
 use super::REFUSED;
 use super::apply::{Editor, is_busy};
+use super::gains::Gains;
 use super::objects::{Defaults, Grant, Kind, Object, defaults_of, set_defaults};
+use super::poolers::Poolers;
 use super::record::Record;
 use super::renaming::{READ_AND_WRITE, Renaming};
 use super::review::{Request, examine};
 use super::survey::Survey;
+use super::{old_tool, other_owners};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
+use crate::mutant;
 use crate::progress::Progress;
 use crate::provision;
 use crate::roles::{create_if_missing, joined, migrator};
@@ -55,23 +57,33 @@ pub async fn take_over(
     if !record.renaming.readers.is_empty() {
         privileges::create_reader(server, &tenant.id).await?;
     }
+    privileges::create_login_group(server, &tenant.id).await?;
     let mut memberships = vec![admission::lock(&tenant.id)];
     memberships.extend(record.memberships(server, |role| survey.roles.contains_key(role)));
+    if mutant::is_active(mutant::WIDEN_PRIVILEGE) {
+        let users = survey.roles.keys().filter(|role| record.renaming.is_user(role));
+        memberships.extend(users.map(|role| format!("GRANT {} TO {}", record.renaming.ddl(), quoted(role))));
+    }
     server.in_one_transaction("postgres", &memberships).await?;
 
     let mut editor = Editor::open(server, &database, progress).await?;
     let (owner, account) = (server.owner_role(), &server.connector().account);
+    let users = survey.roles.iter().filter(|(name, role)| record.renaming.is_user(name) && !role.is_exempt());
+    // Since PostgreSQL 16, a membership is inherited if its grant says so.
+    let not_inheriting = users.filter(|(_, role)| !role.inherits && server.connector().major < 16);
+    let not_inheriting: Vec<String> = not_inheriting.map(|(name, _)| name.clone()).collect();
     let wanted = |object: &Object| {
         record.is_pending(object).then(|| match object.kind {
-            Kind::Database => record.renaming.forward_database(object, owner, account),
+            Kind::Database => record.renaming.forward_database(object, owner, account, &not_inheriting),
             _ => record.renaming.forward(object, &survey),
         })
     };
     editor.change_database(wanted).await?;
-    take_pending(&mut editor, &mut record, &survey).await?;
+    Poolers::find(&mut editor.session).await?.record(server, &mut record).await?;
+    take_pending(&mut editor, &mut record, &survey, false).await?;
     let objects = editor.objects().await?;
     editor
-        .run("the default privileges", &prepare_for_migrations(&record.renaming, &objects, channel))
+        .run("the default privileges", &prepare_for_migrations(&record.renaming, &survey, &objects, channel))
         .await?;
 
     let mut session = migrator::open(server, &tenant.id).await?;
@@ -121,11 +133,13 @@ pub(super) async fn survey(server: &Server, database: &str) -> Result<Survey, Er
     Survey::read(server, database).await?.ok_or_else(gone)
 }
 
-/// Takes over the record's pending objects, and any that an old login has created. Returns whether there were any.
+/// Takes over the record's pending objects, and those that old logins have created, as far as
+/// [`other_owners::is_taken`] allows. Returns whether there were any.
 pub(super) async fn take_pending(
     editor: &mut Editor<'_>,
     record: &mut Record,
     survey: &Survey,
+    is_sealing: bool,
 ) -> Result<bool, Error> {
     let objects = editor.objects().await?;
     let is_new = |object: &&Object| match object.kind {
@@ -135,10 +149,7 @@ pub(super) async fn take_pending(
             .iter()
             .filter_map(Grant::role)
             .any(|role| record.renaming.in_policies(role).is_some()),
-        _ => {
-            (object.is_content() || object.kind == Kind::Schema)
-                && survey.is(&object.access.owner, |one| one.is_usable)
-        }
+        _ => other_owners::is_taken(&record.renaming, survey, &objects, object, is_sealing),
     };
     let new: Vec<&Object> =
         objects.iter().filter(is_new).filter(|object| !record.is_pending(object)).collect();
@@ -150,9 +161,17 @@ pub(super) async fn take_pending(
         return Ok(false);
     }
     let (record, ddl) = (&*record, record.renaming.ddl());
+    let gains = Gains::new(&record.renaming, survey);
+    // The tenant's logins get no automatic grants on another old login's object.
+    let without_usual = Renaming { follows_application: true, ..record.renaming.clone() };
     let wanted = |object: &Object, kinds: &[Kind]| {
-        (kinds.contains(&object.kind) && record.is_pending(object))
-            .then(|| record.renaming.forward(object, survey))
+        (kinds.contains(&object.kind) && record.is_pending(object)).then(|| {
+            let before = record.before(&object.key()).filter(|_| object.is_content());
+            let is_others =
+                before.is_some_and(|before| other_owners::is_other(&record.renaming, survey, &before.owner));
+            let renaming = if is_others { &without_usual } else { &record.renaming };
+            gains.avoid(object, renaming.forward(object, survey))
+        })
     };
     // A view or a routine may use others with its owner's privileges. So the new owner gets the privileges on all of
     // them first, and owns the tables first, which also spares it their row-level security.
@@ -171,15 +190,15 @@ pub(super) async fn take_pending(
 }
 
 /// Creates the schema `_reeve`, and gives later objects the grants that they would have got from the former owner.
-fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Channel) -> Vec<Statement> {
+fn prepare_for_migrations(
+    renaming: &Renaming,
+    survey: &Survey,
+    objects: &[Object],
+    channel: &Channel,
+) -> Vec<Statement> {
     let (ddl, group) = (quoted(&renaming.ddl()), quoted(&renaming.group()));
-    let mut defaults = renaming.forward_defaults(objects);
-    let keeps_defaults = states_grants(renaming, &defaults, channel);
-    for role in unlisted_applications(renaming, objects, channel) {
-        if !has_default(&defaults, &role) {
-            add_usual(&mut defaults, &role);
-        }
-    }
+    let defaults = renaming.forward_defaults(objects);
+    let keeps_defaults = states_grants(renaming, survey, objects, channel);
     // `privileges::prepare` adds its default privileges only if the comment says that grants were stated so far.
     let grants =
         privileges::grants_name(if keeps_defaults { channel.setup.grants } else { Some(Grants::Stated) });
@@ -197,33 +216,29 @@ fn prepare_for_migrations(renaming: &Renaming, objects: &[Object], channel: &Cha
         add_usual(&mut of_owner, &renaming.group());
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
+    statements.extend(old_tool::share_new_objects(renaming, survey));
+    statements.extend(old_tool::switch_role_for_prisma(renaming, objects, &channel.setup));
     statements
 }
 
-/// Whether the team grants the application its privileges itself, by default privileges or in its migrations.
-/// Automatic grants would then give the old logins more than they had.
-pub(super) fn states_grants(renaming: &Renaming, defaults: &Defaults, channel: &Channel) -> bool {
-    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
-    renaming.follows_application
-        && (has_default(defaults, &renaming.group())
-            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT ")))
-}
-
-/// The roles that the channel does not map, although they can read and write every table.
-pub(super) fn unlisted_applications(
+/// Whether the team chooses the application's privileges itself: by default privileges, in its migrations, or by
+/// withholding some on a table. Automatic grants would then give the old logins more than they had.
+pub(super) fn states_grants(
     renaming: &Renaming,
+    survey: &Survey,
     objects: &[Object],
     channel: &Channel,
-) -> BTreeSet<String> {
-    let history = channel.setup.history_names().map(|(_, table)| table);
-    let tables = objects.iter().filter(|one| one.kind == Kind::Table && !one.is_partition);
-    let tables: Vec<&Object> = tables.filter(|table| Some(&*table.short_name) != history).collect();
-    let writes_all = |role: &&str| {
-        tables.iter().all(|table| table.access.privileges_of(role).is_superset(&READ_AND_WRITE.into()))
-    };
-    let roles = tables.first().into_iter().flat_map(|table| &table.access.grants).filter_map(Grant::role);
-    let roles = roles.filter(|role| !renaming.is_tenants(role) && renaming.in_policies(role).is_none());
-    roles.filter(writes_all).map(str::to_owned).collect()
+) -> bool {
+    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
+    let (gains, history) =
+        (Gains::new(renaming, survey), channel.setup.history_names().map(|(_, table)| table));
+    let mut tables = objects
+        .iter()
+        .filter(|one| one.kind == Kind::Table && !one.is_partition && Some(&*one.short_name) != history);
+    renaming.follows_application
+        && (has_default(&renaming.forward_defaults(objects), &renaming.group())
+            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT "))
+            || tables.any(|table| gains.is_restricted_on(table)))
 }
 
 pub(super) fn has_default(defaults: &Defaults, role: &str) -> bool {

@@ -9,6 +9,7 @@ pub mod computed;
 pub mod imported;
 mod large_objects;
 mod null_defaults;
+pub mod old_owners;
 mod plan;
 pub mod privileges;
 mod rows;
@@ -41,7 +42,7 @@ use crate::identifiers::Ident;
 use crate::mask::Masker;
 use crate::progress::Progress;
 use crate::schema::audited_tables::{self, AUDIT_ROLE};
-use crate::schema::privileges::{clear_defaults, create_reader};
+use crate::schema::privileges::{clear_defaults, create_login_group, create_reader};
 use crate::schema::{Channel, baseline, extensions};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -353,6 +354,10 @@ impl Restore<'_> {
             || policies.iter().any(|policy| policy.sql.contains(reader.as_str()))
         {
             create_reader(self.server, tenant).await?;
+        }
+        let login_group = Ident::admitted(tenant);
+        if policies.iter().any(|policy| policy.sql.contains(login_group.as_str())) {
+            create_login_group(self.server, tenant).await?;
         }
         let marks_table = |entry: &Entry| entry.kind == "ACL" && entry.create.contains(AUDIT_ROLE);
         if self.is_backup() && script.entries.iter().any(marks_table) {

@@ -51,7 +51,7 @@ const NAMED_LIST: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name];
 const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name, Env];
 
 const MOVING: &[Kind] =
-    &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss];
+    &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss, Kind::SlotLoss];
 
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
@@ -76,6 +76,7 @@ pub const VERBS: &[Verb] = &[
         Kind::NoBackup,
         Kind::BackupLoss,
         Kind::DataLoss,
+        Kind::SlotLoss,
     ]),
     verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
     verb("tenant reclaim", Changes, ITEM).reason(),
@@ -89,6 +90,7 @@ pub const VERBS: &[Verb] = &[
         Kind::NoPitr,
         Kind::OlderSchema,
         Kind::OtherSettings,
+        Kind::SlotLoss,
     ]),
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM).accepts(&[Kind::BackupLoss, Kind::AuditLoss]),
@@ -135,8 +137,12 @@ pub const VERBS: &[Verb] = &[
         .aliases(&["delete", "remove"])
         .reason()
         .accepts(&[Kind::StoreInUse]),
-    verb("restore", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
-    verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema]),
+    verb("restore", Destroys, ITEM).reason().accepts(&[
+        Kind::OlderSchema,
+        Kind::OtherSettings,
+        Kind::SlotLoss,
+    ]),
+    verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::SlotLoss]),
     verb("restore discard", Destroys, ITEM).reason(),
     verb("recover", Changes, LIST).accepts(&[Kind::OtherSettings]),
     verb("mask init", Reads, ITEM).reason(),
@@ -196,6 +202,7 @@ pub const VERBS: &[Verb] = &[
         Kind::NoPitr,
         Kind::OtherSettings,
         Kind::BackupLoss,
+        Kind::SlotLoss,
     ]),
     verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
     verb("group recover", Destroys, LIST).reason().accepts(&[Kind::OtherSettings]),

@@ -9,7 +9,7 @@ use reeve_domain::machine::operation::plan::Order;
 use reeve_domain::machine::operation::{DesiredChange, Direction, Outcome, Progress, Report};
 use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::{Channel, Support};
-use reeve_domain::tenant::adoption;
+use reeve_domain::tenant::{adoption, slots};
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, OperationId, State, Tenant};
 
@@ -65,6 +65,7 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,
         ends_all: from.ends_all,
+        drop_slots: slots::may_drop(state, operation, from.goal),
         requester: Some(operation.actor.clone()).filter(|id| id.starts_with("spiffe://")).unwrap_or_default(),
         input: step_input::input(state, operation, from.goal),
     }

@@ -14,6 +14,7 @@ pub mod backup;
 pub mod cdc;
 pub mod conninfo;
 pub mod error;
+pub mod foreign_slots;
 pub mod freeze;
 pub mod identifiers;
 pub mod integrity;

@@ -54,6 +54,7 @@ kinds! {
     MajorUpgrade: "major_upgrade", "allow-major-upgrade", "A tenant gets a newer major version of PostgreSQL";
     UnknownTimeZone: "unknown_time_zone", "allow-unknown-time-zone", "New rows may be dated in another time zone than the imported ones";
     UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
+    SlotLoss: "slot_loss", "drop-slots", "A logical replication slot is dropped, and its consumer must start again";
     SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
     OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";

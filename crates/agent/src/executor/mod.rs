@@ -576,9 +576,10 @@ impl StepExecutor {
         if !undo {
             steps::adoption::catch_up(kind.goal(), &context).await?;
         }
-        let outcome = match undo {
-            true => steps::undo(kind.goal(), &context).await?,
-            false => steps::forward(kind.goal(), &context).await?,
+        let outcome = match (undo, order.drop_slots) {
+            (true, _) => steps::undo(kind.goal(), &context).await?,
+            (false, Some(may_drop)) => steps::slots::forward(kind.goal(), &context, may_drop).await?,
+            (false, None) => steps::forward(kind.goal(), &context).await?,
         };
         if self.hosting.has_standbys() && kind.spec().waits_for_quorum {
             standbys::wait_for_quorum(self.hosting.server()).await?;

@@ -92,6 +92,7 @@ impl StepKind {
             reeve_domain::schema::options::CAPABILITY,
             reeve_domain::schema::migration::data_loss::CAPABILITY,
             reeve_domain::stream::cdc::handover::CAPABILITY,
+            reeve_domain::tenant::slots::CAPABILITY,
             reeve_domain::backup::mask::CAPABILITY,
             reeve_domain::backup::store::encryption::CAPABILITY,
             reeve_domain::backup::wal_archive::bases::CAPABILITY,

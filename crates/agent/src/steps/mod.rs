@@ -31,6 +31,7 @@ mod roles;
 mod rotate;
 mod run_command;
 mod shared_probe;
+pub(crate) mod slots;
 mod standbys;
 pub mod tenant_lock;
 

@@ -18,6 +18,7 @@ mod errors;
 mod history;
 mod limits;
 mod moves;
+mod slots;
 mod slow;
 mod statements;
 mod traffic;
@@ -245,6 +246,11 @@ async fn sync(
             if let Some(asked) = question.data_loss.clone() {
                 let hosting = hosting.clone();
                 answering.spawn(async move { (question.id, data_loss::answer(hosting, asked).await) });
+                continue;
+            }
+            if question.foreign_slots {
+                let hosting = hosting.clone();
+                answering.spawn(async move { (question.id, slots::answer(hosting).await) });
                 continue;
             }
             if question.history {

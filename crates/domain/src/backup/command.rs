@@ -16,7 +16,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::{plan, switch};
 use crate::relocation::{evacuation, move_back, move_tenant};
 use crate::tenant::erasure::erase;
-use crate::tenant::location_history;
+use crate::tenant::{location_history, slots};
 
 /// A command about backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,12 @@ impl Command {
         at: Stamp,
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
+        let drop_slots = match &self {
+            Command::Restore(order) => order.drop_slots,
+            Command::UndoRestore(order) => order.drop_slots,
+            Command::MoveBack(order) => order.drop_slots,
+            _ => false,
+        };
         let change = match self {
             Command::AddStore(order) => store::add(state, at, order),
             Command::RemoveStore(order) => store::remove(state, at, &order),
@@ -111,6 +117,7 @@ impl Command {
             Command::MoveBack(order) => move_back::start(state, at, actor, order),
             Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
         }?;
+        slots::record_acceptance(state, &change, drop_slots);
         let answer = match (change.operation.clone(), change.tenant.clone()) {
             (Some(operation), Some(tenant)) => Answer::Operation { operation, tenant },
             _ => Answer::Done,
@@ -198,12 +205,14 @@ impl Command {
 
             Command::Restore(order) =>
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_5, order.drop_slots)
                     .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
                     .since_if(RELEASE_0_5, order.refuses_older_schema)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
                 Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_5, order.drop_slots)
                     .detail(move || order.operation.to_string()),
             Command::Clone(order) => {
                 let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
@@ -270,6 +279,7 @@ impl Command {
             Command::MoveBack(order) => {
                 let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
                 Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
+                    .since_if(RELEASE_0_5, order.drop_slots)
                     .accepting(order.accept_differences)
                     .detail(move || order.operation.to_string())
             }

@@ -90,6 +90,7 @@ pub fn allow(state: &State, options: Options, is_accepted: &dyn Fn(Kind) -> bool
         allow_no_pitr: allows(Kind::NoPitr, RELEASE_0_4),
         allow_other_settings: allows(Kind::OtherSettings, RELEASE_0_5),
         allow_offline: !options.offline && allows(Kind::Offline, RELEASE_0_5),
+        drop_slots: allows(Kind::SlotLoss, RELEASE_0_5),
         ..options
     }
 }

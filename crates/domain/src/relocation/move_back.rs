@@ -32,6 +32,9 @@ use crate::values::Name;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     /// The tenant's slug, typed as confirmation. It is not needed with `compare_only`.
     pub confirm: String,
     /// Only lists what would be lost.

@@ -19,6 +19,7 @@ pub mod location_history;
 pub mod maintenance;
 pub mod readiness;
 pub mod resolve;
+pub mod slots;
 pub mod sources;
 pub mod traffic;
 
@@ -545,6 +546,9 @@ pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result
 pub struct Delete {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     pub etag: String,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,

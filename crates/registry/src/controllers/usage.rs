@@ -14,7 +14,7 @@ use reeve_domain::monitoring::errors::FailingReports;
 use reeve_domain::relocation::rebalance::Measurements;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State};
-use reeve_proto::v1::{ActivityQuestion, MemberActivity};
+use reeve_proto::v1::{ActivityQuestion, ForeignSlots, MemberActivity};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -25,6 +25,8 @@ use super::{Shared, wall};
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(1);
+/// Agents fetch their questions once a second. A client waits five seconds for a call that changes something.
+const SLOTS_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cloneable handle on one node's usage reports and queued questions.
@@ -76,6 +78,12 @@ impl UsageTracker {
         questions.retain(|_, open| !open.answer.is_closed());
         questions.insert(id, open);
         receiver
+    }
+
+    /// Asks a member for the replication slots of other programs. `None` if it does not answer in time.
+    pub async fn foreign_slots(&self, member: Name) -> Option<ForeignSlots> {
+        let answer = self.ask(member, ActivityQuestion { foreign_slots: true, ..Default::default() });
+        tokio::time::timeout(SLOTS_TIMEOUT, answer).await.ok()?.ok()?.foreign_slots
     }
 
     /// Passes a member's answers to the waiting callers, and returns the questions that have not been sent to that

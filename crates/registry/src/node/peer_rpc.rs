@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use crate::archive::{Archive, Change, LIMIT_MAX};
 use crate::authority::{Authority, IssueError, SigningRequest};
 use crate::controllers::{
-    AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker, ReplicationTracker,
+    AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker, ReplicationTracker, UsageTracker,
 };
 use crate::policy::LeaderCheck;
 use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
@@ -41,6 +41,8 @@ pub enum LeaderRequest {
     Vitals(TenantId),
     /// Return whether this member may restart PostgreSQL now. Sent for members of groups that have standbys.
     MayRestart(Name),
+    /// Ask this agent for the replication slots of other programs. `Carried` holds its `v1::ForeignSlots`.
+    Slots(Name),
 }
 
 /// An API call that another node received and forwards to the leader.
@@ -187,6 +189,7 @@ pub struct LeaderServices {
     pub liveness: LivenessTracker,
     pub database_stats: DatabaseStatsTracker,
     pub replication: ReplicationTracker,
+    pub usage: UsageTracker,
     pub carrier: Arc<dyn ForwardedCallHandler>,
 }
 
@@ -226,6 +229,10 @@ impl PeerRpcHandler {
             LeaderRequest::MayRestart(member) => {
                 LeaderResponse::MayRestart(services.replication.is_next_to_restart(&member))
             }
+            LeaderRequest::Slots(agent) => match services.usage.foreign_slots(agent).await {
+                Some(slots) => LeaderResponse::Carried(prost::Message::encode_to_vec(&slots)),
+                None => LeaderResponse::Refused("the agent did not answer".to_owned()),
+            },
             LeaderRequest::Carry(call) => services.carrier.carry(call).await,
         }
     }
@@ -355,6 +362,7 @@ mod tests {
             LeaderRequest::Measured(vec![measured]),
             LeaderRequest::Vitals(TenantId::from_random(1)),
             LeaderRequest::MayRestart(agent.clone()),
+            LeaderRequest::Slots(agent.clone()),
         ];
         let seen = LastHeartbeat {
             agent,

@@ -542,6 +542,13 @@ pub(super) const CODES: &[Row] = &[
          again. Or move with `--offline`.",
     ),
     (
+        "SLOT_LOSS",
+        "Another program has a logical replication slot in the tenant's database, which a restore, a move or a \
+         deletion cannot keep. The slot was not changed.",
+        "Drop the slot with `pg_drop_replication_slot`, and run `reeve op retry` if the operation is stuck. If it was \
+         undone, repeat the command with --drop-slots.",
+    ),
+    (
         "STREAM_PAUSED",
         "A change stream was paused during an offline move, before it had sent all changes. The tenant keeps serving \
          from its source.",

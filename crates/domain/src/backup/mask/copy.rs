@@ -186,6 +186,7 @@ pub(crate) fn expire(
         confirm: state.tenant(&order.tenant)?.slug.to_string(),
         tenant: order.tenant,
         operation: order.operation,
+        drop_slots: false,
         etag: String::new(),
         turn: SchedulingOptions::default(),
         skip_backup: true,

@@ -163,6 +163,9 @@ pub struct Loaded {
 pub struct Replace {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     pub point: Point,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
@@ -180,6 +183,9 @@ pub struct Replace {
 pub struct Undo {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
@@ -846,10 +852,11 @@ impl Workflow for Restore {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
-        // masking rules alone may make the load fail. An older schema is no fault of the backup either.
+        // masking rules alone may make the load fail. Nor is an older schema or a slot a fault of the backup.
         if !is_deleted
             && operation.reason != OLDER_SCHEMA
             && self.masking.is_none()
+            && operation.reason != tenant::slots::SLOT_LOSS
             && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
         {
             // After an undelete, the backups have passed to the new tenant.

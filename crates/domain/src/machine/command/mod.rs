@@ -190,7 +190,10 @@ impl Command {
             Command::DeleteTenant(order) => {
                 let answer =
                     Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
-                Ok((tenant::delete(state, at, actor, order)?, answer))
+                let drop_slots = order.drop_slots;
+                let change = tenant::delete(state, at, actor, order)?;
+                tenant::slots::record_acceptance(state, &change, drop_slots);
+                Ok((change, answer))
             }
             Command::ReportMember(order) => group::report(state, at, order).map(plain),
             Command::FenceGroup { group } => Ok((group::fence(state, &group)?, Answer::Group(group))),
@@ -370,6 +373,7 @@ impl Command {
                 Description::new(OLDEST, "tenant.delete", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
                     .since_if(RELEASE_0_1, order.skip_backup)
                     .since_if(RELEASE_0_2, order.skip_drill)
+                    .since_if(RELEASE_0_5, order.drop_slots)
                     .detail(move || match (order.skip_backup, order.skip_drill) {
                         (true, _) => "no final backup".to_owned(),
                         (false, true) => "no drill".to_owned(),

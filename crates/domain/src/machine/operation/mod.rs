@@ -83,6 +83,9 @@ pub struct Operation {
     /// For an allowlist change: apply it even if it disconnects every session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_all: bool,
+    /// For a restore, a move back or a deletion: replication slots may be dropped. A move has this in its options.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     #[serde(default, skip_serializing_if = "Priority::is_normal")]
     pub priority: Priority,
     /// The revision at which the operation was queued. Operations of equal priority start in this order. `None` if the
@@ -321,6 +324,7 @@ impl Operation {
             wait: None,
             wanted: None,
             ends_all: false,
+            drop_slots: false,
             priority: Priority::Normal,
             entered: Some(state.revision.next()),
             modified: state.revision.next(),

@@ -56,6 +56,9 @@ pub struct Options {
     /// The move may be offline if it cannot be online. Before cluster version 13, every move may.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_offline: bool,
+    /// The replication slots of the source's database may be dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
 }
 
 /// When the switch may begin. In every mode, the copy must first have caught up with the source.
@@ -153,6 +156,7 @@ impl Options {
             (Kind::NoPitr, self.allow_no_pitr),
             (Kind::OtherSettings, self.allow_other_settings),
             (Kind::Offline, self.offline || self.allow_offline),
+            (Kind::SlotLoss, self.drop_slots),
         ];
         kinds.contains(&(kind, true))
     }
@@ -162,7 +166,7 @@ impl Options {
     }
 
     pub(crate) fn needs_release_0_5(&self) -> bool {
-        self.allow_other_settings || self.allow_offline
+        self.allow_other_settings || self.allow_offline || self.drop_slots
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {

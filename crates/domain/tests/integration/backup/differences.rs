@@ -26,6 +26,7 @@ pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> bac
     backup::Command::Restore(Replace {
         tenant: tenant(number),
         operation,
+        drop_slots: false,
         point: Point::Latest,
         confirm: slug.into(),
         turn: Default::default(),
@@ -102,6 +103,7 @@ fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_
         backup::Command::Restore(Replace {
             tenant: tenant(1),
             operation,
+            drop_slots: false,
             point: Point::Latest,
             confirm: "cho-ray".into(),
             turn: Default::default(),

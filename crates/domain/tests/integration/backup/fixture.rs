@@ -148,6 +148,7 @@ impl TestCluster {
             backup::Command::Restore(Replace {
                 tenant: tenant(number),
                 operation,
+                drop_slots: false,
                 point,
                 confirm,
                 turn: Default::default(),
@@ -163,6 +164,7 @@ impl TestCluster {
             backup::Command::UndoRestore(Undo {
                 tenant: tenant(number),
                 operation,
+                drop_slots: false,
                 confirm,
                 turn: Default::default(),
             })
@@ -183,6 +185,7 @@ impl TestCluster {
         let order = Delete {
             tenant: tenant(number),
             operation: operation.clone(),
+            drop_slots: false,
             etag: String::new(),
             confirm: self.slug(number),
             turn: Default::default(),

@@ -181,6 +181,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Restore(Replace {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 point: Point::Time(1_000_001),
                 confirm: confirm(),
                 turn: scheduling,
@@ -193,6 +194,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::UndoRestore(Undo {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 confirm: confirm(),
                 turn: scheduling,
             }),
@@ -254,6 +256,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::MoveBack(move_back::Start {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 confirm: confirm(),
                 compare_only: false,
                 accept_differences: Accept::Nothing,
@@ -329,6 +332,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let only_definitions = Replace {
         tenant: tenant(),
         operation: operation(),
+        drop_slots: false,
         point: Point::Latest,
         confirm: confirm(),
         turn: Default::default(),
@@ -345,6 +349,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let delete = Delete {
         tenant: tenant(),
         operation: operation(),
+        drop_slots: false,
         etag: String::new(),
         confirm: confirm(),
         turn: scheduling,

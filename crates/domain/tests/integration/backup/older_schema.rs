@@ -18,6 +18,7 @@ fn restore(world: &TestCluster, point: Point) -> Backup {
     Backup::Restore(Replace {
         tenant: tenant(1),
         operation: world.next_operation(),
+        drop_slots: false,
         point,
         confirm: "cho-ray".into(),
         turn: Default::default(),
@@ -72,6 +73,7 @@ fn an_older_version_that_only_the_load_reveals_stops_the_restore_unless_it_was_a
     let undo = Backup::UndoRestore(Undo {
         tenant: tenant(1),
         operation: world.next_operation(),
+        drop_slots: false,
         confirm: "cho-ray".into(),
         turn: Default::default(),
     });

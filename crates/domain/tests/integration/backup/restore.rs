@@ -56,6 +56,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
         backup::Command::Restore(Replace {
             tenant: tenant(2),
             operation,
+            drop_slots: false,
             point: Point::Latest,
             confirm: "cho-ray".into(),
             turn: Default::default(),

@@ -115,6 +115,7 @@ fn commands() -> Vec<Command> {
         Command::DeleteTenant(Delete {
             tenant: tenant.clone(),
             operation: operation.clone(),
+            drop_slots: false,
             etag: String::new(),
             confirm: "cho-ray".into(),
             turn: SchedulingOptions::default(),
@@ -425,6 +426,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(replication());
     grown.extend(crate::relocation::upgrade::golden_commands());
     grown.extend(crate::relocation::consequences::golden_commands());
+    grown.extend(crate::tenant::slots::golden_commands());
     grown.extend(crate::backup::golden::commands().into_iter().skip(1));
     grown.extend(crate::schema::migrations::golden::commands().into_iter().skip(1));
     grown.extend(crate::group::usage::commands().into_iter().skip(1));

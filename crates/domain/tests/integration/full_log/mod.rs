@@ -412,6 +412,7 @@ fn ends(world: &mut TestCluster) {
         Command::DeleteTenant(Delete {
             tenant: tenant(11),
             operation: operation(serial),
+            drop_slots: false,
             etag: String::new(),
             confirm: confirm.into(),
             turn: SchedulingOptions::default(),

@@ -41,6 +41,7 @@ const AUTOMATIC: Options = Options {
     allow_no_pitr: false,
     allow_other_settings: false,
     allow_offline: false,
+    drop_slots: false,
 };
 const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC };
 pub const EVERY_OPTION: Options =

@@ -95,6 +95,7 @@ fn start_move_back(
         Backup::MoveBack(move_back::Start {
             tenant: tenant(1),
             operation,
+            drop_slots: false,
             confirm: confirm.to_owned(),
             compare_only,
             accept_differences: Accept::Nothing,

@@ -10,4 +10,5 @@ pub mod locale;
 mod location_history;
 pub mod maintenance;
 pub mod rotation;
+pub mod slots;
 mod sources;

@@ -33,6 +33,7 @@ pub(super) mod replication;
 pub(super) mod resolver;
 pub(super) mod schema;
 mod scratch;
+mod slots;
 pub(super) mod tenant;
 mod tenant_overview;
 mod tenant_search;

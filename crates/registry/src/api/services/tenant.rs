@@ -18,8 +18,8 @@ use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use tonic::{Request, Response, Status};
 
-use super::adoption;
 use super::tenant_search::TenantSearch;
+use super::{adoption, slots};
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::request::pagination::{self, Page};
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -260,6 +260,7 @@ impl TenantService for TenantHandler {
         let order = Delete {
             tenant,
             operation: OperationId::from_random(rand::random()),
+            drop_slots: slots::is_accepted(&self.ctx, &call),
             etag: parse::etag("etag", wire.etag)?,
             confirm,
             // A deletion takes a final backup only from release 0.1 on, and test-restores that backup (the drill)
@@ -280,6 +281,7 @@ impl TenantService for TenantHandler {
         let intent = Intent::new(command)
             .once(key)
             .with_consequences(no_backup.into_iter().chain(replaced).chain(lost));
+        let intent = slots::add_loss(&self.ctx, &call, &permit, intent, wire.validate_only).await;
         let answered = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {

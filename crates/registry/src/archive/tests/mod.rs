@@ -144,6 +144,7 @@ fn operation(number: u64) -> Operation {
         wait: None,
         wanted: None,
         ends_all: false,
+        drop_slots: false,
         priority: Priority::Normal,
         entered: None,
         modified: Revision(number),

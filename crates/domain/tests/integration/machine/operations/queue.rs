@@ -295,6 +295,7 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     let order = |serial| reeve_domain::tenant::Delete {
         tenant: TenantId::from_random(1),
         operation: OperationId::from_random(serial),
+        drop_slots: false,
         etag: String::new(),
         confirm: "ward-1".into(),
         turn: QUEUE,

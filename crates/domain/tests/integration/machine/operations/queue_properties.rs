@@ -62,6 +62,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
             world.say(Command::DeleteTenant(reeve_domain::tenant::Delete {
                 tenant,
                 operation: OperationId::from_random(serial),
+                drop_slots: false,
                 etag: String::new(),
                 confirm,
                 turn: SchedulingOptions { queue: *queue, priority: Priority::Normal },

@@ -21,6 +21,7 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
+use crate::api::services::slots;
 use crate::api::status;
 use crate::controllers;
 use crate::policy::{self, Intent};
@@ -206,6 +207,7 @@ async fn propose(
     validate_only: bool,
 ) -> Result<Option<v1::Evacuation>, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
+    let intent = slots::add_loss(ctx, call, &permit, intent, validate_only).await;
     let outcome = ctx.propose_or_dry_run(call, permit, intent, validate_only);
     let state = outcome.await?.state;
     let found = match validate_only {

@@ -36,8 +36,8 @@ use reeve_proto::v1;
 use reeve_proto::v1::backup_service_server::BackupService;
 use tonic::{Request, Response, Status};
 
-use super::history;
 use super::tenant::operation_of;
+use super::{history, slots};
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::{self, Page};
@@ -340,6 +340,7 @@ impl BackupService for BackupHandler {
         let command = Command::Restore(restore::Replace {
             tenant,
             operation: new_operation(),
+            drop_slots: slots::is_accepted(&self.ctx, &call),
             point,
             confirm,
             turn: scheduling,
@@ -364,6 +365,7 @@ impl BackupService for BackupHandler {
         let command = Command::UndoRestore(restore::Undo {
             tenant,
             operation: new_operation(),
+            drop_slots: slots::is_accepted(&self.ctx, &call),
             confirm,
             turn: scheduling,
         });
@@ -502,11 +504,13 @@ impl BackupService for BackupHandler {
         let command = Command::MoveBack(move_back::Start {
             tenant,
             operation: new_operation(),
+            drop_slots: slots::is_accepted(&self.ctx, &call),
             confirm,
             compare_only: wire.compare_only,
             accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
         let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
+        let intent = slots::add_loss(&self.ctx, &call, &permit, intent, wire.validate_only).await;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantBackResponse::default();
@@ -595,6 +599,7 @@ impl BackupHandler {
         intent: Intent,
         validate_only: bool,
     ) -> Result<Option<v1::Operation>, Status> {
+        let intent = slots::add_loss(&self.ctx, call, &permit, intent, validate_only).await;
         let outcome = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let operation = self.ctx.find_operation(&outcome.state, &id).await?;

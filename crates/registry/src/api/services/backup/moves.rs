@@ -23,6 +23,7 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::request::{lookup, parse};
+use crate::api::services::slots;
 use crate::api::services::tenant::operation_of;
 use crate::controllers;
 use crate::policy::{self, Intent};
@@ -66,6 +67,7 @@ pub(super) async fn start(
     });
     let warnings: Vec<String> = warnings.collect();
     let command = intent(Command::Move(order.clone()), key).with_consequences(found);
+    let command = slots::add_loss(ctx, call, &permit, command, wire.validate_only).await;
     let outcome = ctx.propose_or_dry_run(call, permit.clone(), command, wire.validate_only).await?;
     let (id, _) = operation_of(&outcome)?;
     let Some(operation) = ctx.find_operation(&outcome.state, &id).await? else {

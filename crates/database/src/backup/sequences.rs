@@ -7,8 +7,7 @@ use reeve_domain::consequence::some_names;
 use sqlx::{PgConnection, Row};
 
 use crate::error::Error;
-use crate::identifiers::{ours, quoted};
-use crate::server::Server;
+use crate::identifiers::ours;
 
 const LIST: &str = include_str!("sequences.sql");
 const SET: &str = "SELECT count(setval(name::regclass, value, is_called)) \
@@ -22,20 +21,6 @@ const IS_ALONE: &str = "SELECT NOT EXISTS (SELECT FROM pg_stat_activity \
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Each sequence stays locked until its transaction ends, and PostgreSQL's lock table is small.
 const BATCH: usize = 200;
-
-/// Opens an admin session, also in a replaced database, which allows no connections.
-pub async fn session(server: &Server, database: &str) -> Result<PgConnection, Error> {
-    let is_open = sqlx::query_scalar("SELECT datallowconn FROM pg_database WHERE datname = $1");
-    let is_open: bool = is_open.bind(database).fetch_one(server).await?;
-    if is_open {
-        return server.control(database).await;
-    }
-    let allow = |is_on: bool| [format!("ALTER DATABASE {} ALLOW_CONNECTIONS {is_on}", quoted(database))];
-    server.execute_ending_blockers("postgres", &allow(true)).await?;
-    let opened = server.control(database).await;
-    server.execute_ending_blockers("postgres", &allow(false)).await?;
-    opened
-}
 
 /// Waits until another session has begun to rename this session's database, and no other session is left in it. From
 /// then on, no sequence changes. The rename waits five seconds for this session to end.

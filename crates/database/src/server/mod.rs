@@ -4,6 +4,7 @@ mod admin_pool;
 pub mod adopted;
 pub mod bugs;
 pub mod capabilities;
+mod closed;
 pub mod connector;
 mod facts;
 pub(crate) mod fence;

@@ -31,7 +31,7 @@ pub async fn a_closed_database_gets_the_positions_of_another(postgres: &Postgres
     assert_eq!(denied, None);
 
     postgres.as_operator(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS false", restored.database())).await;
-    let mut session = sequences::session(server, restored.database()).await.unwrap();
+    let mut session = server.control_even_if_closed(restored.database()).await.unwrap();
     assert!(server.control(restored.database()).await.is_err(), "the database was left open");
     let warning = sequences::advance(&mut session, &positions).await.unwrap().unwrap();
     assert!(warning.ends_with(": public.added"), "{warning}");

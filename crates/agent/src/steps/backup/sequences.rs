@@ -43,7 +43,7 @@ impl Handover {
                 return Ok(Handover { warnings: vec![unreadable(context, error)?], ..Handover::default() });
             }
         };
-        let mut incoming = sequences::session(server, incoming).await?;
+        let mut incoming = server.control_even_if_closed(incoming).await?;
         let pids = vec![pid(&mut outgoing).await?, pid(&mut incoming).await?];
         Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new() })
     }

@@ -11,6 +11,8 @@ INSERT INTO _reeve_agent.cdc_tables SELECT id, ancestors, description FROM ({tab
 -- Inserts into this table carry schema changes to the streams, in commit order. Logical decoding messages are not used
 -- for this, because any login could forge one.
 CREATE TABLE _reeve_agent.cdc_schema_changes (change text);
+-- Otherwise a tenant's publication FOR ALL TABLES would make PostgreSQL refuse to delete the rows.
+ALTER TABLE _reeve_agent.cdc_schema_changes REPLICA IDENTITY FULL;
 
 {functions};
 

@@ -20,9 +20,11 @@ pub const SCHEMA: &str = "_reeve_move";
 /// The error code for a copy that cannot become the tenant's database.
 pub const INCOMPLETE: &str = "COPY_INCOMPLETE";
 
+/// Without a key, a publication `FOR ALL TABLES` would make PostgreSQL refuse the updates.
 const CREATE: &str = "CREATE SCHEMA IF NOT EXISTS _reeve_move; \
     CREATE TABLE IF NOT EXISTS _reeve_move.position (lsn bigint NOT NULL, token text NOT NULL DEFAULT '', \
-        is_complete boolean NOT NULL DEFAULT false, identities text[] NOT NULL DEFAULT '{}')";
+        is_complete boolean NOT NULL DEFAULT false, identities text[] NOT NULL DEFAULT '{}', \
+        id integer PRIMARY KEY DEFAULT 1)";
 
 /// A copy's committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use sqlx::{PgConnection, Row};
 use crate::error::Error;
 use crate::identifiers::{literal, tenants_own};
 
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.migration_progress (version integer NOT NULL, \
+/// Without a key, a publication `FOR ALL TABLES` would make PostgreSQL refuse the updates.
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.migration_progress (version integer PRIMARY KEY, \
     down boolean NOT NULL, path text NOT NULL, started_at timestamptz NOT NULL, done integer NOT NULL, \
     done_hash text NOT NULL, has_effects boolean NOT NULL, running text NOT NULL, running_hash text NOT NULL, \
     index_table oid, old_indexes oid[])";

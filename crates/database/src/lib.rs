@@ -27,6 +27,7 @@ pub mod mutant;
 pub mod online;
 pub mod progress;
 pub mod provision;
+mod publications;
 pub mod redact;
 pub mod roles;
 pub mod schema;

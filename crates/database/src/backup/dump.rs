@@ -97,7 +97,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
         .args([
             "--format=custom",
             "--encoding=UTF8",
-            // Leave out publications, because they belong to Reeve's change streams or tenant moves.
+            // Some publications are those of Reeve's streams and moves. The tenant's own are in its profile.
             "--no-publications",
             "--lock-wait-timeout",
             BULK_LOCK_TIMEOUT,

@@ -8,6 +8,7 @@ use super::streams::{Registered, fill_subjects};
 use super::{AllowedObjects, found};
 use crate::cdc::slots::PREFIX;
 use crate::error::Error;
+use crate::publications;
 use crate::server::{Server, Statement};
 
 /// Lists the objects that could break the rule. `$1` is the list of allowed extensions, `$2` is the name prefix of the
@@ -40,7 +41,7 @@ const CHECK_QUERY: &str = "
     UNION ALL SELECT format('foreign server %s', srvname), srvowner, oid FROM pg_foreign_server
     UNION ALL SELECT format('{publication}%s%s', pubname, CASE WHEN (starts_with(pubname, $2) OR starts_with(pubname, 'reeve_move_'))
         AND pg_get_userbyid(pubowner) NOT IN ({account}, {owner}) THEN ' is owned by ' || pubowner::regrole::text END),
-        pubowner, oid FROM pg_publication
+        pubowner, oid FROM pg_publication WHERE NOT ({came_with_tenant})
     UNION ALL SELECT format('language %s is not trusted', lanname), lanowner, oid FROM pg_language
         WHERE NOT lanpltrusted AND lanname NOT IN ('internal', 'c')
     UNION ALL SELECT format('language %s is usable by PUBLIC', l.lanname), l.lanowner, l.oid FROM pg_language l
@@ -142,7 +143,8 @@ pub async fn check(
     // reported as not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
-    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(&fill_subjects(CHECK_QUERY)))
+    let query = fill_subjects(CHECK_QUERY).replace("{came_with_tenant}", &publications::is_tenants(tenant));
+    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(&query))
         .bind(&allowed.extensions)
         .bind(PREFIX)
         .bind(server.is_shared())

@@ -111,6 +111,10 @@ WITH schemas AS MATERIALIZED (
         setting FROM pg_db_role_setting, unnest(setconfig) AS setting
         WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())
             AND NOT starts_with(setting, 'default_transaction_read_only=')
+    -- The tenant's own publications. Their tables and schemas are read from pg_depend, which every version has.
+    UNION ALL SELECT 'a publication', p.tableoid, p.oid, concat(p::text, ARRAY(
+            SELECT objid FROM pg_depend WHERE (refclassid, refobjid) = (p.tableoid, p.oid) ORDER BY 1))
+        FROM pg_publication p WHERE pubname !~ '^reeve_(cdc|move)_'
     UNION ALL SELECT 'the publication', 'pg_publication'::regclass, oid,
         ROW(oid, xmin)::text FROM pg_publication WHERE pubname = $1
     UNION ALL SELECT 'the publication', 'pg_class'::regclass, m.prrelid,

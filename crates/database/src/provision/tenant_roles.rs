@@ -203,7 +203,9 @@ fn mark(tenant: &TenantSpec) -> String {
 /// Whether all five roles exist, and were created for this version of the credential.
 pub async fn are_current(server: &Server, tenant: &TenantSpec) -> Result<bool, Error> {
     let marked: i64 = sqlx::query_scalar(
-        "SELECT count(*) FROM pg_roles r WHERE r.rolname = $1 AND shobj_description(r.oid, 'pg_authid') = $2",
+        // The comment's other lines list the tenant's publications.
+        "SELECT count(*) FROM pg_roles r \
+         WHERE r.rolname = $1 AND split_part(shobj_description(r.oid, 'pg_authid'), chr(10), 1) = $2",
     )
     .bind(tenant.id.as_str())
     .bind(mark(tenant))

@@ -35,6 +35,7 @@ mod checks;
 mod data_loss;
 mod database_names;
 mod decoding;
+mod extras;
 mod logins;
 mod migrations;
 mod move_source;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use reeve_database::online::source;
 use reeve_domain::relocation::server_settings;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::locale;
@@ -180,10 +179,8 @@ impl Properties {
             named.extend((names.len() > NAMED_MAX).then_some("others"));
             named.join(", ")
         };
-        let is_own_publication = |e: &Entry| e.kind == "PUBLICATION" && !source::is_name(&e.name);
         let is_statistics = |e: &Entry| e.kind == "EXTENSION" && e.name == "pg_stat_statements";
         for (what, names) in [
-            ("publications", names(&is_own_publication)),
             ("subscriptions", names(&|e| e.kind == "SUBSCRIPTION")),
             ("security labels", names(&|e| e.kind == "SECURITY LABEL")),
             ("tablespaces", names(&|e| !e.tablespace.is_empty())),

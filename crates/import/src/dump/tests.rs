@@ -378,7 +378,6 @@ fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
         ("ALTER DATABASE a SET temp_file_limit TO '-1';", None, "temp_file_limit is not kept"),
         ("ALTER ROLE app IN DATABASE a SET search_path TO 'x';", None, "search_path of role app"),
         ("CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;", None, "will not find these schemas"),
-        ("CREATE PUBLICATION p;", None, "publications (public.p)"),
         ("SET default_tablespace = fast;", None, "tablespaces (public.t)"),
         ("SET default_with_oids = true;", None, "WITH OIDS (public.t)"),
     ] {
@@ -410,6 +409,14 @@ fn the_migration_history_is_sent_before_other_rows_and_only_once() {
     assert!(!send(custom("v-one"), None).unwrap());
     let changed = send(custom("v-one"), Some(custom("v-two"))).unwrap_err();
     assert!(changed.to_string().contains("changed while it was read"), "{changed}");
+}
+
+#[test]
+fn a_publication_is_sent_to_the_agent() {
+    let sql =
+        "CREATE TABLE public.t (); CREATE PUBLICATION feed; ALTER PUBLICATION feed ADD TABLE ONLY public.t;";
+    let archive = written(open(sql, None)).unwrap();
+    assert!(contains(&archive, b"CREATE PUBLICATION feed") && contains(&archive, b"ADD TABLE ONLY public.t"));
 }
 
 #[test]

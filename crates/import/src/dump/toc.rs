@@ -50,7 +50,7 @@ impl Entry {
             "STATISTICS DATA" | "EXTENDED STATISTICS DATA" => false,
             "PROCEDURAL LANGUAGE" => self.name != "plpgsql",
             "COMMENT" => !self.definition.starts_with("COMMENT ON DATABASE "),
-            kind => !kind.starts_with("PUBLICATION") && !kind.starts_with("SUBSCRIPTION"),
+            kind => !kind.starts_with("SUBSCRIPTION"),
         }
     }
 }

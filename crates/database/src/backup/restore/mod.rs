@@ -11,6 +11,7 @@ mod large_objects;
 mod null_defaults;
 mod plan;
 pub mod privileges;
+mod publications;
 mod rows;
 pub(crate) mod search_path;
 pub mod session;
@@ -180,11 +181,14 @@ impl Restore<'_> {
         differences.append(about_rows);
         let failed = in_order(session, script.jobs(Phase::Comments)).await?;
         give_up(session, failed, differences).await?;
+        let published =
+            publications::load(self.server, session, script.jobs(Phase::Publications), differences).await?;
         // The SQL in an uploaded dump may have left a transaction open. Without `BEGIN`, the server would log a
         // warning whenever no transaction is open.
         for session in sessions {
             attempt(session, "BEGIN; COMMIT".to_owned()).await?;
         }
+        published.complete(self.server, tenant, self.side.name()).await?;
         Ok(Restored {
             set_path: script.path.set_for(""),
             cleanup,

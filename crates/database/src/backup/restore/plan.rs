@@ -23,6 +23,8 @@ pub(super) enum Phase {
     /// policies allow.
     Refresh,
     Comments,
+    /// Only an uploaded dump has these entries.
+    Publications,
     /// Not restored: the dump's own settings, and objects that are specific to the source server.
     Never,
 }
@@ -37,8 +39,10 @@ pub(super) fn phase(entry: &Entry) -> Phase {
         | "DATABASE PROPERTIES"
         | "SECURITY LABEL"
         | "STATISTICS DATA" => Phase::Never,
-        kind if kind.starts_with("PUBLICATION") || kind.starts_with("SUBSCRIPTION") => Phase::Never,
-        "COMMENT" if is_on(&["DATABASE ", "EXTENSION ", "PUBLICATION ", "SUBSCRIPTION "]) => Phase::Never,
+        kind if kind.starts_with("PUBLICATION") => Phase::Publications,
+        "COMMENT" if is_on(&["PUBLICATION "]) => Phase::Publications,
+        kind if kind.starts_with("SUBSCRIPTION") => Phase::Never,
+        "COMMENT" if is_on(&["DATABASE ", "EXTENSION ", "SUBSCRIPTION "]) => Phase::Never,
         "ACL" if is_on(&["DATABASE ", "LARGE OBJECT"]) => Phase::Never,
         // An uploaded dump has the agent's triggers if the tenant's writes were frozen, or blocked by a quota, when
         // the dump was made.
@@ -111,7 +115,7 @@ mod tests {
             ("COMMENT", "TABLE bed", Phase::Comments, "comment on TABLE bed"),
             ("COMMENT", "EXTENSION citext", Phase::Never, "comment on EXTENSION citext"),
             ("ACL", "DATABASE app", Phase::Never, "acl on DATABASE app"),
-            ("PUBLICATION TABLE", "p", Phase::Never, "publication table app.p"),
+            ("PUBLICATION TABLE", "p", Phase::Publications, "publication table app.p"),
             ("SUBSCRIPTION", "s", Phase::Never, "subscription app.s"),
         ] {
             let entry = Entry {

@@ -40,6 +40,8 @@ async fn a_latin1_database_is_imported_from_postgresql_13_with_md5_and_a_passwor
     command.env("PGPASSFILE", file);
     no_write_is_lost(&app, &old, command).await?;
     ensure!(old.sql(DATABASE, "SELECT pubname FROM pg_publication")? == "theirs");
+    let published = "SELECT pubname, tablename FROM pg_publication_tables";
+    app.expect_sql("acme", published, "theirs|invoice").await?;
     app.expect("tenant get acme -o json", 0, &["SQL, DMY"])?;
     drop(app);
     fleet.shutdown().await

@@ -42,6 +42,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     };
     let survey = survey(server, &record.database).await?;
     let mut editor = Editor::open(server, &record.database, progress).await?;
+    crate::publications::accept_adopted(server, &mut editor.session, tenant, false).await?;
     if take_pending(&mut editor, &mut record, &survey).await? {
         editor.run("a partition", &[partitions::close_statement()]).await?;
         record.finish(&editor.objects().await?);

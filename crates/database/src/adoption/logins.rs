@@ -81,7 +81,10 @@ pub async fn old_sessions(server: &Server) -> Result<Vec<(OldLogin, u32)>, Error
 }
 
 async fn list(server: &Server, query: &str) -> Result<Vec<(OldLogin, u32)>, Error> {
-    let rows: Vec<(String, String, bool, i64)> = sqlx::query_as(server.fill(query)).fetch_all(server).await?;
+    let mut rows: Vec<(String, String, bool, i64)> =
+        sqlx::query_as(server.fill(query)).fetch_all(server).await?;
+    let consumers = super::consumers::list(server).await?;
+    rows.retain(|(tenant, role, ..)| !consumers.iter().any(|(id, name)| id == tenant && name == role));
     let parse = |(tenant, role, is_administrator, count): (String, String, bool, i64)| {
         Some((OldLogin { tenant: TenantId::parse(&tenant).ok()?, role, is_administrator }, count as u32))
     };
@@ -134,7 +137,8 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     let revocations =
         sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
     let revocations: Vec<Statement> = revocations.fetch_all(server).await?;
-    let statements = [vec![admission::lock(tenant)], revocations].concat();
+    let spared = super::consumers::admissions(server, &record).await?;
+    let statements = [vec![admission::lock(tenant)], revocations, spared].concat();
     server.execute_ending_blockers("postgres", &statements).await?;
 
     // A REVOKE of what another role has granted only gives a warning.

@@ -13,10 +13,12 @@
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
 //! | `logins` | Lists the old logins, and seals the database |
+//! | `consumers` | Finds the logins that sealing spares, because they read a replication slot |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
 mod catch_up;
+mod consumers;
 mod history;
 mod logins;
 mod objects;

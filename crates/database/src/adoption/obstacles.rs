@@ -65,9 +65,13 @@ pub(super) async fn find(
             "large objects" => "It has large objects; allow them with `reeve schema push --large-objects`, which needs \
                 a superuser as the agent's account"
                 .to_owned(),
-            "publication" | "subscription" => {
-                format!("A restore would lose the {kind} {names}; drop it. A change stream can replace a publication")
-            }
+            "subscription" => format!("A restore would lose the subscription {names}; drop it"),
+            "reserved publication" => format!("The publication {names} has a name that Reeve uses; drop or rename it"),
+            "subscriber of all tables" => format!(
+                "The subscription {names} would stop at Reeve's own table, which FOR ALL TABLES publishes too; disable \
+                 it, adopt, load `pg_dump --schema-only --schema=_reeve --no-owner --no-acl` into the subscriber, and \
+                 enable it"
+            ),
             "reserved schema" => format!("The schema {names} is reserved for Reeve; drop or rename it"),
             "definer of an extension" => {
                 format!("The extension's function {names} runs as its owner; make it SECURITY INVOKER")

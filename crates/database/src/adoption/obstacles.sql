@@ -16,7 +16,11 @@ SELECT kind, name FROM (
             AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))
 ) AS found (kind, name, owner, id), this
 WHERE pg_has_role(owner, 'USAGE') OR kind = 'extension' AND id > this.oid
-UNION ALL SELECT 'publication', pubname FROM pg_publication
+UNION ALL SELECT 'reserved publication', pubname FROM pg_publication WHERE pubname ~ '^reeve_(cdc|move)_'
+-- A subscription gives its slot and its session the same name. Other consumers accept a table that is new to them.
+UNION ALL SELECT 'subscriber of all tables', slot_name FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
+    WHERE s.database = current_database() AND r.application_name = s.slot_name::text
+        AND EXISTS (SELECT FROM pg_publication WHERE puballtables)
 UNION ALL SELECT 'subscription', subname FROM pg_subscription, this WHERE subdbid = this.oid
 UNION ALL SELECT 'reserved schema', nspname FROM pg_namespace WHERE nspname IN ('_reeve', '_reeve_agent')
 UNION ALL SELECT 'large objects', '' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)

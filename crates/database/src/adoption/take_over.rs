@@ -60,6 +60,7 @@ pub async fn take_over(
     server.in_one_transaction("postgres", &memberships).await?;
 
     let mut editor = Editor::open(server, &database, progress).await?;
+    crate::publications::accept_adopted(server, &mut editor.session, &tenant.id, true).await?;
     let (owner, account) = (server.owner_role(), &server.connector().account);
     let wanted = |object: &Object| {
         record.is_pending(object).then(|| match object.kind {

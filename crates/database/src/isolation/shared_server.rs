@@ -21,10 +21,11 @@ use crate::server::Server;
 
 /// Whether a row of `pg_roles` is an administrator. An administrator can reach any database, no matter which
 /// privileges Reeve revokes. The administrator roles of RDS and Azure are matched by name, because their attributes do
-/// not identify them.
+/// not identify them. On RDS, the role `rds_replication` stands for the attribute `REPLICATION`.
 macro_rules! is_administrator {
     () => {
-        "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin'))"
+        "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin') \
+            OR oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('rds_replication')::oid))"
     };
 }
 

@@ -190,7 +190,7 @@ async fn what_cannot_be_adopted_safely_is_refused_and_stays_unchanged() {
         ("ALTER TABLE base ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY", "BYPASSRLS"),
         ("CREATE SCHEMA AUTHORIZATION owner CREATE TABLE t ()", "may find the schema owner through its name"),
         ("CREATE EXTENSION hstore", "does not allow the extension hstore"),
-        ("CREATE PUBLICATION feed FOR ALL TABLES", "would lose the publication feed"),
+        ("CREATE PUBLICATION reeve_cdc_mine", "has a name that Reeve uses"),
         ("SELECT lo_create(0)::text", "large objects"),
         ("ALTER DATABASE $db SET app.secret = 'x'", "GRANT SET ON PARAMETER app.secret"),
         (
@@ -208,6 +208,38 @@ async fn what_cannot_be_adopted_safely_is_refused_and_stays_unchanged() {
         assert!(error.code() == adoption::REFUSED && error.to_string().contains(expected), "{sql}: {error}");
         assert_eq!(dump(postgres, name).await, original, "{sql}");
     }
+}
+
+#[tokio::test]
+async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(&format!("{ROLES}; CREATE ROLE feed LOGIN REPLICATION")).await;
+    let sql = "CREATE TABLE bed (id int PRIMARY KEY); CREATE TABLE cot (id int PRIMARY KEY); \
+        GRANT SELECT ON bed TO feed; CREATE PUBLICATION beds FOR TABLE bed WHERE (id > 0)";
+    create(postgres, "clinic", sql).await;
+    let in_clinic = async |role: &str, sql: &str| as_role(postgres, role, "clinic", sql).await.unwrap();
+    in_clinic("provider", "CREATE PUBLICATION everything FOR ALL TABLES").await;
+    in_clinic("feed", "SELECT slot_name::text FROM pg_create_logical_replication_slot('feed', 'pgoutput')")
+        .await;
+    let (server, tenant) =
+        (&postgres.server, &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id);
+    in_clinic("owner", "ALTER PUBLICATION beds ADD TABLE public.cot; CREATE PUBLICATION later").await;
+
+    adoption::catch_up(server, tenant, &Progress::default()).await.unwrap();
+    adoption::seal(server, tenant).await.unwrap();
+    assert!(can_connect(postgres, "feed", "clinic").await && !can_connect(postgres, "owner", "clinic").await);
+    assert_eq!(in_clinic("feed", "SELECT count(*)::text FROM public.bed").await, ["0"]);
+    let ddl = format!("{tenant}_ddl");
+    in_clinic(&ddl, "CREATE PUBLICATION stray").await;
+    let found = crate::extras::reported(server, tenant, "clinic").await;
+    assert!(found.len() == 1 && found[0].contains("stray"), "{found:?}");
+    in_clinic(&ddl, "DROP PUBLICATION stray").await;
+
+    release(postgres, tenant).await;
+    assert!(can_connect(postgres, "feed", "clinic").await);
+    in_clinic("owner", "ALTER PUBLICATION beds SET TABLE public.cot").await;
+    let owners = "SELECT concat(pubname, ' ', pubowner::regrole) FROM pg_publication ORDER BY 1";
+    assert_eq!(in_clinic("owner", owners).await, ["beds owner", "everything provider", "later owner"]);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 mod dev;
 mod faults;
 mod histories;
+mod publications;
 mod team;
 mod varieties;
 mod whole_tenant;

@@ -1,0 +1,97 @@
+//! Takes a database with publications, a replication slot, a tablespace and a pooler's grant through a restore, its
+//! undo, a copy and a move.
+
+use anyhow::{Result, ensure};
+use reeve_local::provider::Provider;
+
+use super::team::{APP, Team};
+use crate::external::life_cycle::write;
+use crate::external::{External, OWN_GROUP, Options, PATIENT};
+
+const DATABASE: &str = "clinic";
+const PUBLISHED: &str = "SELECT string_agg(concat_ws(' ', pubname, tablename, rowfilter), ', ' ORDER BY pubname) \
+    FROM pg_publication_tables WHERE schemaname = 'public'";
+const TABLES: &str = "everything patient, some_rows patient (id > 0)";
+const OF_THE_SERVER: &str = "SELECT (SELECT pubowner::regrole FROM pg_publication WHERE pubname = 'some_rows'), \
+    has_table_privilege('pooler', 'pg_authid', 'SELECT'), \
+    (SELECT spcname FROM pg_tablespace t JOIN pg_database ON dattablespace = t.oid WHERE datname = current_database())";
+const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'";
+const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Result<()> {
+    let external =
+        External::start(Options { superuser: true, own_group: true, ..Options::default() }).await?;
+    let (provider, team) = (&external.provider, Team(&external.provider));
+    team.create_owner(APP).await?;
+    team.create_login("feed").await?;
+    team.create_login("pooler").await?;
+    let own =
+        "GRANT SELECT ON patient TO feed; CREATE PUBLICATION some_rows FOR TABLE patient WHERE (id > 0)";
+    team.create_database(DATABASE, APP, &format!("{PATIENT} {own}")).await?;
+    provider.sql("postgres", "ALTER ROLE CURRENT_USER SET allow_in_place_tablespaces = on").await?;
+    provider.sql("postgres", "CREATE TABLESPACE fast LOCATION ''").await?;
+    provider.sql("postgres", &format!("ALTER DATABASE {DATABASE} SET TABLESPACE fast")).await?;
+    let of_the_dba = "ALTER ROLE feed REPLICATION; GRANT SELECT ON pg_authid TO pooler; CREATE PUBLICATION everything FOR ALL TABLES";
+    provider.sql(DATABASE, of_the_dba).await?;
+    provider.sql(DATABASE, CREATE_SLOT).await?;
+
+    let app = external.app(&[]).await?;
+    app.expect("backup policy --every off", 0, &[])?;
+    let flags = "--slug hue --domain hue.example --schema-version 1 --allow-region eu";
+    app.expect(&format!("tenant adopt {DATABASE} {flags}"), 0, &["1 adopted"])?;
+    write(&app, "hue", "An").await?;
+    app.expect("backup create hue", 0, &[])?;
+    // The restored database lacks this table, so its entry is left out.
+    team.run(
+        APP,
+        DATABASE,
+        "CREATE TABLE ward (id int PRIMARY KEY); ALTER PUBLICATION some_rows ADD TABLE ward",
+    )
+    .await?;
+
+    let (restore, lost) = ("restore hue --backup latest --confirm hue", ["slot feed of hue", "--drop-slots"]);
+    app.expect(&format!("{restore} --dry-run"), 0, &lost)?;
+    for command in [restore, "tenant delete hue --confirm hue"] {
+        app.expect(command, 4, &lost)?;
+    }
+    expect(provider, "postgres", SLOTS, "1").await?;
+    app.expect(&format!("{restore} --drop-slots"), 0, &[])?;
+    expect(provider, "postgres", SLOTS, "0").await?;
+    expect(provider, DATABASE, PUBLISHED, TABLES).await?;
+    expect(provider, DATABASE, OF_THE_SERVER, "app|t|fast").await?;
+
+    provider.sql(DATABASE, CREATE_SLOT).await?;
+    app.expect("restore undo hue --confirm hue", 4, &lost)?;
+    app.expect("restore undo hue --confirm hue --drop-slots", 0, &[])?;
+    expect(provider, "postgres", SLOTS, "0").await?;
+    expect(provider, DATABASE, OF_THE_SERVER, "app|t|fast").await?;
+    expect(provider, DATABASE, "SELECT count(*) FROM pg_publication_tables WHERE tablename = 'ward'", "2")
+        .await?;
+    team.run(APP, DATABASE, "DROP TABLE ward").await?;
+    app.expect("restore discard hue --confirm hue", 0, &[])?;
+
+    provider.sql(DATABASE, CREATE_SLOT).await?;
+    app.expect("tenant seal hue --force", 0, &["1 sealed"])?;
+    team.expect("feed", DATABASE, "SELECT count(*) FROM patient", "1").await?;
+    app.expect("isolation scan hue", 0, &[])?;
+    app.expect("restore hue --backup latest --as test", 0, &[])?;
+    let copy = external.id("test")?;
+    expect(provider, &copy, PUBLISHED, TABLES).await?;
+    expect(provider, &copy, OF_THE_SERVER, &format!("{copy}_ddl|f|fast")).await?;
+
+    let moving = format!("tenant move hue --to {OWN_GROUP}");
+    app.expect(&moving, 4, &lost)?;
+    app.expect(&format!("{moving} --drop-slots"), 0, &[])?;
+    expect(provider, "postgres", SLOTS, "0").await?;
+    app.expect_sql("hue", PUBLISHED, TABLES).await?;
+    app.expect("isolation scan hue", 0, &[])?;
+    drop(app);
+    external.fleet.shutdown().await
+}
+
+async fn expect(provider: &Provider, database: &str, query: &str, expected: &str) -> Result<()> {
+    let found = provider.sql(database, query).await?;
+    ensure!(found == expected, "{database}: {query} returned {found:?}, expected {expected:?}");
+    Ok(())
+}

@@ -55,6 +55,9 @@ pub(super) async fn create_options(server: &Server, extras: &Extras) -> Result<S
 }
 
 /// Gives a side database the extras, except what [`obstacles`] names. Safe to repeat.
+///
+/// A restore in place must apply the backup's publications after its load, and the live ones before its swap. Only the
+/// backup knows how a table that has been dropped since was published.
 pub(super) async fn apply(
     server: &Server,
     tenant: &TenantId,

@@ -51,7 +51,7 @@ const NAMED_LIST: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name];
 const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Name, Env];
 
 const MOVING: &[Kind] =
-    &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss];
+    &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss, Kind::SlotLoss];
 
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
@@ -76,6 +76,7 @@ pub const VERBS: &[Verb] = &[
         Kind::NoBackup,
         Kind::BackupLoss,
         Kind::DataLoss,
+        Kind::SlotLoss,
     ]),
     verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
     verb("tenant reclaim", Changes, ITEM).reason(),
@@ -90,6 +91,7 @@ pub const VERBS: &[Verb] = &[
         Kind::OlderSchema,
         Kind::ReusedIds,
         Kind::OtherSettings,
+        Kind::SlotLoss,
     ]),
     verb("tenant hold", Changes, ITEM),
     verb("tenant unhold", Destroys, ITEM).accepts(&[Kind::BackupLoss, Kind::AuditLoss]),
@@ -140,8 +142,13 @@ pub const VERBS: &[Verb] = &[
         Kind::OlderSchema,
         Kind::ReusedIds,
         Kind::OtherSettings,
+        Kind::SlotLoss,
     ]),
-    verb("restore undo", Destroys, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::ReusedIds]),
+    verb("restore undo", Destroys, ITEM).reason().accepts(&[
+        Kind::OlderSchema,
+        Kind::ReusedIds,
+        Kind::SlotLoss,
+    ]),
     verb("restore discard", Destroys, ITEM).reason(),
     verb("recover", Changes, LIST).accepts(&[Kind::OtherSettings]),
     verb("mask init", Reads, ITEM).reason(),
@@ -201,6 +208,7 @@ pub const VERBS: &[Verb] = &[
         Kind::NoPitr,
         Kind::OtherSettings,
         Kind::BackupLoss,
+        Kind::SlotLoss,
     ]),
     verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
     verb("group recover", Destroys, LIST).reason().accepts(&[Kind::OtherSettings]),

@@ -44,6 +44,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     };
     let survey = survey(server, &record.database).await?;
     let mut editor = Editor::open(server, &record.database, progress).await?;
+    crate::publications::accept_adopted(server, &mut editor.session, tenant, false).await?;
     privileges::create_login_group(server, tenant).await?;
     for statement in privileges::close_all_rows(&mut editor.session).await? {
         editor.run("a table with the policy reeve_all_rows", &[statement]).await?;

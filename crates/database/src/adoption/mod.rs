@@ -18,10 +18,12 @@
 //! | `logins` | Lists the old logins, and seals the database |
 //! | `session_counts` | Counts the sessions of unsealed databases |
 //! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
+//! | `consumers` | Finds the logins that sealing spares, because they read a replication slot |
 //! | `restore` | Makes a restored database fit for the old logins |
 
 mod apply;
 mod catch_up;
+mod consumers;
 mod gains;
 mod history;
 mod logins;

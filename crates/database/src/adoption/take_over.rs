@@ -67,6 +67,7 @@ pub async fn take_over(
     server.in_one_transaction("postgres", &memberships).await?;
 
     let mut editor = Editor::open(server, &database, progress).await?;
+    crate::publications::accept_adopted(server, &mut editor.session, &tenant.id, true).await?;
     let (owner, account) = (server.owner_role(), &server.connector().account);
     let users = survey.roles.iter().filter(|(name, role)| record.renaming.is_user(name) && !role.is_exempt());
     // Since PostgreSQL 16, a membership is inherited if its grant says so.

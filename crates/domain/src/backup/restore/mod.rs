@@ -166,6 +166,9 @@ pub struct Loaded {
 pub struct Replace {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     pub point: Point,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
@@ -186,6 +189,9 @@ pub struct Replace {
 pub struct Undo {
     pub tenant: TenantId,
     pub operation: OperationId,
+    /// The caller accepts the loss of the database's replication slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_slots: bool,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
@@ -861,7 +867,8 @@ impl Workflow for Restore {
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
         // masking rules alone may make the load fail. A refused consequence is no fault of the backup either.
         if !is_deleted
-            && ![OLDER_SCHEMA, sequences::REUSED_IDS].contains(&operation.reason.as_str())
+            && ![OLDER_SCHEMA, sequences::REUSED_IDS, tenant::slots::SLOT_LOSS]
+                .contains(&operation.reason.as_str())
             && self.masking.is_none()
             && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
         {

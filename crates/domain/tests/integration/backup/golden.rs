@@ -181,6 +181,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Restore(Replace {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 point: Point::Time(1_000_001),
                 confirm: confirm(),
                 turn: scheduling,
@@ -194,6 +195,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::UndoRestore(Undo {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 confirm: confirm(),
                 turn: scheduling,
                 refuses_reused_ids: false,
@@ -256,6 +258,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::MoveBack(move_back::Start {
                 tenant: tenant(),
                 operation: operation(),
+                drop_slots: false,
                 confirm: confirm(),
                 compare_only: false,
                 accept_differences: Accept::Nothing,
@@ -332,6 +335,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let only_definitions = Replace {
         tenant: tenant(),
         operation: operation(),
+        drop_slots: false,
         point: Point::Latest,
         confirm: confirm(),
         turn: Default::default(),
@@ -368,6 +372,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let delete = Delete {
         tenant: tenant(),
         operation: operation(),
+        drop_slots: false,
         etag: String::new(),
         confirm: confirm(),
         turn: scheduling,

@@ -4,6 +4,7 @@ mod dev;
 mod faults;
 mod histories;
 mod neighbours;
+mod publications;
 mod team;
 mod varieties;
 mod whole_tenant;

@@ -56,7 +56,7 @@ kinds! {
     UnloggedRows: "unlogged_rows", "discard-unlogged-rows", "The rows of unlogged tables are lost";
     SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
-    OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
+    OtherSettings: "other_settings", "allow-other-settings", "A tenant loses its locale, its time zone or another setting, because the target cannot take it";
     QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
     QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
     Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";

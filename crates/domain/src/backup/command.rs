@@ -218,6 +218,7 @@ impl Command {
                     .detail(move || detail::of_undelete(&order.tenant)),
             Command::Reclaim(order) =>
                 Description::new(RELEASE_0_4, "tenant.reclaim", on_fleet(CreateTenant), Effect::Creates(&order.create))
+                    .accepting(order.accept_differences)
                     .detail(move || format!("{} from group {}", order.create.slug, order.group)),
             Command::Import(order) =>
                 Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))

@@ -344,6 +344,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Chang
     }
     next.modified = state.revision.next();
     let change = Change::group(&next.name);
+    config::keep_reported(state, &next);
     state.groups.insert(next.name.clone(), next);
     encryption::admit_standbys(state);
     Ok(change)

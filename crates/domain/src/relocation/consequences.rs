@@ -55,7 +55,8 @@ fn of_recovery(state: &State, tenants: &[&Tenant], from: &Name, to: &Name) -> Ve
 }
 
 fn other_settings(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {
-    server_settings::changes(state, tenant, from, to).or_else(|| server_settings::unknown(state, from, to))
+    server_settings::changes(state, tenant, from, to)
+        .or_else(|| server_settings::unknown_for(state, tenant, from, to))
 }
 
 /// The consequences of a move back. Empty if the tenant cannot move back.
@@ -110,8 +111,8 @@ fn of_moves(
         let (Some(source), Some(target)) = (state.groups.get(&tenant.placement.group), target) else {
             continue;
         };
-        let unknown =
-            server_settings::unknown(state, source, target).map(|why| Kind::OtherSettings.because(why));
+        let unknown = server_settings::unknown_for(state, tenant, source, target)
+            .map(|why| Kind::OtherSettings.because(why));
         for one in of(state, tenant, source, target, options).into_iter().chain(unknown) {
             affected.entry((one.kind, one.description)).or_default().push(tenant.slug.as_str());
         }

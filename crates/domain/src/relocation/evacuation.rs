@@ -639,7 +639,9 @@ impl Evacuation {
                     tenant: entry.tenant.clone(),
                     operation,
                     to: upgrade.to.clone(),
-                    accept_differences: self.accept_differences,
+                    accept_differences: self.accept_differences.with_other_settings(
+                        self.options.is_some_and(|options| options.allow_other_settings),
+                    ),
                 };
                 trial::start(state, at, &self.actor, order)
             }

@@ -23,7 +23,8 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::Tenant;
+use crate::tenant::database_settings::DatabaseSettings;
+use crate::tenant::{Tenant, profile};
 use crate::values::Name;
 
 /// The command that starts a move back. It can also start a comparison that only lists the data that would be lost.
@@ -54,6 +55,9 @@ pub struct MoveBack {
     /// The sequences on the current group, from the freeze until the swap. The loaded database advances to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sequences: Vec<Sequence>,
+    /// See [`crate::backup::restore::Loaded::settings`]. They become the tenant's at the switch.
+    #[serde(default, skip_serializing_if = "DatabaseSettings::is_empty")]
+    pub settings: DatabaseSettings,
 }
 
 /// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
@@ -84,6 +88,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         schema_checksum: kept.schema_checksum.clone(),
         accept_differences: order.accept_differences,
         sequences: Vec::new(),
+        settings: DatabaseSettings::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);
@@ -168,6 +173,7 @@ impl Workflow for MoveBack {
     ) -> Result<(), Refusal> {
         match result {
             Some(StepResult::SequencesRead(sequences)) => self.sequences = sequences,
+            Some(StepResult::DatabaseLoaded(loaded)) => self.settings = loaded.settings,
             // Only this step lies between the freeze and the swap. An ended operation must not keep the long list.
             _ if operation.is_running(Goal::CompareBackup) => {}
             _ => self.sequences.clear(),
@@ -195,6 +201,7 @@ impl Workflow for MoveBack {
             // writes that this operation has just discarded.
             catalog.replaced = Some(at);
         });
+        profile::arrival::record(state, tenant, &self.settings);
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;
         state.set_placement(tenant, at, &self.to)
     }

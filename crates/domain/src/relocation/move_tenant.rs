@@ -27,7 +27,8 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::stream::cdc::handover::{self, Handover};
-use crate::tenant::{Tenant, adoption};
+use crate::tenant::database_settings::DatabaseSettings;
+use crate::tenant::{Tenant, adoption, profile};
 use crate::values::Name;
 
 /// Starts a move.
@@ -64,6 +65,9 @@ pub struct Move {
     pub online: Option<Box<Online>>,
     #[serde(default, skip_serializing_if = "Handover::is_empty")]
     pub handover: Handover,
+    /// See [`crate::backup::restore::Loaded::settings`]. They become the tenant's at the switch.
+    #[serde(default, skip_serializing_if = "DatabaseSettings::is_empty")]
+    pub settings: DatabaseSettings,
 }
 
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
@@ -76,6 +80,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         accept_differences: order.accept_differences,
         online: None,
         handover: Handover::default(),
+        settings: DatabaseSettings::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     if let Some(options) = order.options {
@@ -370,6 +375,9 @@ impl Workflow for Move {
         {
             self.handover.record(step.goal, marks);
         }
+        if let Some(StepResult::DatabaseLoaded(loaded)) = &result {
+            self.settings.clone_from(&loaded.settings);
+        }
         let result = match operation.is_online_move() {
             true => self.online_step_done(state, at, operation, result).map(|()| None)?,
             false => result,
@@ -377,6 +385,7 @@ impl Workflow for Move {
         if operation.is_running(Goal::SwitchGroup) {
             window::depart(state, at, tenant, &self.from);
             self.handover.switch(state, at, tenant, (&self.from, &self.to));
+            profile::arrival::record(state, tenant, &self.settings);
             state.place(tenant, at, &self.to)
         } else if operation.is_running(Goal::RetireDatabase) {
             let schema = state.tenant(tenant)?.schema.clone();

@@ -1,36 +1,20 @@
-//! Compares two groups' values of the PostgreSQL settings that change what SQL means. A move does not copy them.
+//! Knows each group's values of the settings that change what SQL means.
+//!
+//! A tenant keeps its values on a group that has others; see `tenant::profile`. Agents of release 0.4 cannot do that,
+//! so for them a difference is a consequence.
 
 use crate::cluster::version::RELEASE_0_5;
 use crate::group::Group;
 use crate::group::config::SettingState;
 use crate::machine::state::State;
-use crate::tenant::Tenant;
 use crate::tenant::database_settings::DatabaseSettings;
+use crate::tenant::profile::meaning::{self, COMPARED};
+use crate::tenant::{Tenant, profile};
 use crate::values::Name;
 
-/// The settings that are compared, each with its default on a server that Reeve runs.
-pub const COMPARED: [(&str, &str); 14] = [
-    ("timezone", "UTC"),
-    ("timezone_abbreviations", "Default"),
-    ("datestyle", "ISO, MDY"),
-    ("intervalstyle", "postgres"),
-    ("lc_monetary", "C"),
-    ("lc_numeric", "C"),
-    ("lc_time", "C"),
-    ("default_text_search_config", "pg_catalog.simple"),
-    ("default_transaction_isolation", "read committed"),
-    ("bytea_output", "hex"),
-    ("extra_float_digits", "1"),
-    ("xmloption", "content"),
-    ("standard_conforming_strings", "on"),
-    ("transform_null_equals", "off"),
-];
-
-/// Whether this is the value of a compared setting on a server that Reeve runs, unless its group sets another.
-pub fn is_default(name: &str, value: &str) -> bool {
-    COMPARED
-        .into_iter()
-        .any(|(known, default)| known == name && normalized(name, value) == normalized(name, default))
+/// Whether every agent of the group records and applies profiles. A failover may make any of them the primary.
+pub fn keeps_profiles(group: &Group) -> bool {
+    group.members.iter().all(|member| member.facts.steps.contains(profile::CAPABILITY))
 }
 
 /// Describes the settings whose values the move would change for this tenant. A setting of the tenant's database or
@@ -47,36 +31,58 @@ pub(crate) fn changes_for(
     from: &Group,
     to: &Group,
 ) -> Option<String> {
-    if state.cluster.version < RELEASE_0_5 {
+    if state.cluster.version < RELEASE_0_5 || keeps_profiles(to) {
         return None;
     }
     let channel = state.schemas.get(channel).and_then(|channel| channel.options());
     let own = [own, channel.map(|options| &options.database_settings)];
     let changed = COMPARED.into_iter().filter_map(|(name, default)| {
         let (old, new) = (value(state, from, name, default)?, value(state, to, name, default)?);
-        let is_kept = old == new
-            || normalized(name, old) == normalized(name, new)
+        let is_kept = meaning::is_same(name, old, new)
             || own.iter().flatten().any(|settings| settings.contains_key(name));
         (!is_kept).then(|| format!("{name} from '{old}' to '{new}'"))
     });
     let changed: Vec<String> = changed.collect();
-    (!changed.is_empty()).then(|| format!("group {} would change {}", to.name, changed.join(", ")))
+    (!changed.is_empty()).then(|| {
+        format!("group {} would change {}, because it has an older agent", to.name, changed.join(", "))
+    })
 }
 
-/// Says so if the settings of one of the groups are not known, and therefore cannot be compared.
+/// Says so if the settings of a group are needed for an older agent, and are not known.
 pub(crate) fn unknown(state: &State, from: &Group, to: &Group) -> Option<String> {
-    let is_unknown = |group: &&Group| {
-        state.cluster.version >= RELEASE_0_5
-            && COMPARED.into_iter().any(|(name, default)| value(state, group, name, default).is_none())
+    let needed = match (keeps_profiles(from), keeps_profiles(to)) {
+        _ if state.cluster.version < RELEASE_0_5 => Vec::new(),
+        (true, true) => Vec::new(),
+        (false, true) => vec![from],
+        (_, false) => vec![from, to],
     };
-    let group = [from, to].into_iter().find(is_unknown)?;
+    let group = needed.into_iter().find(|group| values(state, group).is_none())?;
     Some(format!(
         "the time zone and other settings may change, because the agent of group {} has not reported its server's",
         group.name
     ))
 }
 
-/// A group's value of a setting. `None` if the agent of an external group has not reported it.
+/// Like [`unknown`], and also for a tenant of which only its database knows the locale and the settings.
+pub(super) fn unknown_for(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {
+    let was_adopted = state.cluster.version >= RELEASE_0_5 && state.adoptions.contains_key(&tenant.id);
+    unknown(state, from, to).or_else(|| {
+        let old = [from, to].into_iter().find(|group| was_adopted && !keeps_profiles(group))?;
+        let name = &old.name;
+        Some(format!(
+            "the adopted database's locale and settings may change, because group {name} has an older agent"
+        ))
+    })
+}
+
+/// A group's values. `None` if the agent of an external group has not reported them.
+pub(crate) fn values(state: &State, group: &Group) -> Option<DatabaseSettings> {
+    let of = |(name, default): (&str, &'static str)| {
+        Some((name.to_owned(), value(state, group, name, default)?.to_owned()))
+    };
+    COMPARED.into_iter().map(of).collect()
+}
+
 fn value<'a>(state: &'a State, group: &'a Group, name: &str, default: &'a str) -> Option<&'a str> {
     if state.is_external(&group.name) {
         return state.external_server(group)?.settings.get(name).map(String::as_str);
@@ -93,20 +99,4 @@ fn value<'a>(state: &'a State, group: &'a Group, name: &str, default: &'a str) -
         }
     };
     Some(set.unwrap_or(default))
-}
-
-/// Gives the common spellings of one value the same text.
-fn normalized(name: &str, value: &str) -> String {
-    let value = value.to_ascii_lowercase().replace(' ', "");
-    match name {
-        "timezone" if matches!(value.trim_start_matches("etc/"), "utc" | "gmt") => "utc",
-        "default_text_search_config" => value.trim_start_matches("pg_catalog."),
-        // The part after the dot is the encoding.
-        "lc_monetary" | "lc_numeric" | "lc_time" => match value.split('.').next().unwrap_or_default() {
-            "posix" => "c",
-            locale => locale,
-        },
-        _ => value.as_str(),
-    }
-    .to_owned()
 }

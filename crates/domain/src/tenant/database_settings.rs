@@ -16,7 +16,8 @@ pub const CAPABILITY: &str = "database_settings";
 /// depends on one of these settings, it overrides that setting in its own sessions. Custom settings are not allowed,
 /// because they may belong to an extension or hold a secret.
 const ALLOWED: &str = "search_path timezone timezone_abbreviations datestyle intervalstyle bytea_output \
-    extra_float_digits default_text_search_config default_transaction_isolation statement_timeout lock_timeout \
+    extra_float_digits default_text_search_config default_transaction_isolation lc_monetary lc_numeric lc_time \
+    xmlbinary xmloption standard_conforming_strings array_nulls transform_null_equals statement_timeout lock_timeout \
     idle_in_transaction_session_timeout work_mem maintenance_work_mem jit random_page_cost effective_cache_size \
     default_statistics_target max_parallel_workers_per_gather";
 

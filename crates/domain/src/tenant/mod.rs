@@ -17,6 +17,7 @@ pub mod lineage;
 pub mod locale;
 pub mod location_history;
 pub mod maintenance;
+pub mod profile;
 pub mod readiness;
 pub mod resolve;
 pub mod sources;

@@ -23,11 +23,10 @@ pub fn is_supported(state: &State, group: &Name) -> bool {
 
 /// Refuses a group with an older agent, which would ignore the request to accept differences.
 pub(crate) fn check_supported(state: &State, group: &Name, accept: Accept) -> Result<(), Refusal> {
-    let capability = match accept {
-        Accept::Nothing => return Ok(()),
-        Accept::Definitions => DEFINITIONS_CAPABILITY,
-        Accept::Everything => CAPABILITY,
-    };
+    if !accept.allows_definitions() {
+        return Ok(());
+    }
+    let capability = if accept.allows_rows() { CAPABILITY } else { DEFINITIONS_CAPABILITY };
     match has(state, group, capability) {
         true => Ok(()),
         false => Err(Refusal::AgentTooOld {
@@ -52,6 +51,7 @@ mod tests {
             (Accept::Nothing, rmp_serde::to_vec_named(&false)),
             (Accept::Everything, rmp_serde::to_vec_named(&true)),
             (Accept::Definitions, rmp_serde::to_vec_named("Definitions")),
+            (Accept::OtherSettings, rmp_serde::to_vec_named("OtherSettings")),
         ] {
             let stored = stored.unwrap();
             assert_eq!(rmp_serde::to_vec_named(&accept).unwrap(), stored);

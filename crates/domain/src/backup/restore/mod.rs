@@ -45,7 +45,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::{Online, Options, SwitchMode};
 use crate::relocation::unknown_databases;
 use crate::relocation::whole_server::{ADOPTION, ServerRestore};
-use crate::tenant::{self, Create, Tenant, adoption};
+use crate::tenant::{self, Create, Tenant, adoption, database_settings, profile};
 use crate::values::{Name, Slug};
 
 /// A restore keeps the database that it replaces. This is the maximum number of such databases per tenant. Each is a
@@ -155,6 +155,9 @@ pub struct Loaded {
     /// Schema versions that the database has applied after a gap in its migration history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_versions: Vec<u32>,
+    /// How the database's settings differ from those that the registry has for it. An empty value stands for none.
+    #[serde(default, skip_serializing_if = "database_settings::DatabaseSettings::is_empty")]
+    pub settings: database_settings::DatabaseSettings,
 }
 
 /// Replaces a tenant's database.
@@ -621,6 +624,7 @@ impl Restore {
         if let Some(loaded) = &self.loaded {
             let later = loaded.later_versions.iter().filter(|later| **later > version);
             state.migrations.set_later(&tenant.id, later.copied().collect());
+            profile::arrival::record(state, &tenant.id, &loaded.settings);
         }
         if self.purpose != Purpose::Replace {
             return Ok(());
@@ -729,6 +733,7 @@ impl Workflow for Restore {
                 return Err(task::missing_result());
             };
             state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)?;
+            profile::arrival::record(state, &operation.tenant, &loaded.settings);
             if self.is_reclaim() {
                 let later = loaded.later_versions.iter().filter(|later| **later > loaded.schema_version);
                 state.migrations.set_later(&operation.tenant, later.copied().collect());
@@ -846,9 +851,11 @@ impl Workflow for Restore {
             super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
-        // masking rules alone may make the load fail. An older schema is no fault of the backup either.
+        // masking rules alone may make the load fail. An older schema is no fault of the backup either, nor is a
+        // target that cannot take the profile.
         if !is_deleted
             && operation.reason != OLDER_SCHEMA
+            && operation.reason != profile::OTHER_SETTINGS
             && self.masking.is_none()
             && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
         {

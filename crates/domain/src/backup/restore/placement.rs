@@ -48,7 +48,7 @@ pub(super) fn choose(state: &State, create: &Create, original: &TenantId, is_und
     Some(chosen.name.clone())
 }
 
-fn last_group<'a>(state: &'a State, id: &TenantId) -> Option<&'a Group> {
+pub(crate) fn last_group<'a>(state: &'a State, id: &TenantId) -> Option<&'a Group> {
     let placed = state.tenants.get(id).map(|tenant| &tenant.placement.group);
     state.groups.get(placed.or_else(|| deleted::get(state, id).map(|deleted| &deleted.group))?)
 }

@@ -19,6 +19,7 @@ use crate::ids::Revision;
 use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::profile::meaning;
 use crate::values::Name;
 
 /// The most settings that a group may have.
@@ -159,6 +160,31 @@ pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
     config.revision = revision;
     state.group_configs.insert(order.group.clone(), config);
     Ok(Change::group(&order.group))
+}
+
+/// Takes the settings that change what SQL means from a primary that has applied a configuration which a restore of the
+/// registry has lost. Otherwise the group's tenants would get another time zone as soon as the agent connects.
+pub(super) fn keep_reported(state: &mut State, group: &Group) {
+    let Some(status) = group.primary_member().and_then(|primary| primary.facts.config.as_ref()) else {
+        return;
+    };
+    let before = state.group_configs.get(&group.name).cloned().unwrap_or_default();
+    if state.cluster.version < version::RELEASE_0_5
+        || !state.was_restored()
+        || status.revision <= before.revision
+    {
+        return;
+    }
+    let (revision, mut config) = (state.revision.next(), before.clone());
+    config.settings.retain(|name, _| !meaning::is_compared(name));
+    for (name, one) in &status.settings {
+        if meaning::is_compared(name) && !one.running.is_empty() {
+            config.settings.insert(name.clone(), Setting { value: one.running.clone(), revision });
+        }
+    }
+    if config != before {
+        state.group_configs.insert(group.name.clone(), Config { revision, ..config });
+    }
 }
 
 fn is_rejected(group: &Group, name: &str) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::access::role::{Action, Role};
 use crate::backup::restore::differences::Accept;
 use crate::backup::store;
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_4};
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{ApprovalId, MaintenanceId, NodeId, OperationId, StreamId, TenantId};
 use crate::relocation::evacuation;
 use crate::schema::Push;
@@ -62,6 +62,7 @@ impl<'a> Description<'a> {
     pub(crate) fn accepting(self, accept: Accept) -> Self {
         self.since_if(RELEASE_0_2, accept == Accept::Everything)
             .since_if(RELEASE_0_4, accept == Accept::Definitions)
+            .since_if(RELEASE_0_5, accept.allows_other_settings())
     }
 
     /// Sets the text that precedes the caller's reason in the audit record.

@@ -485,6 +485,7 @@ impl Command {
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::StreamsMarked(_))))
                     .since_if(RELEASE_0_5, matches!(report.result, Some(StepResult::SequencesRead(_))))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::DatabaseTakenOver(_))))
+                    .since_if(RELEASE_0_5, matches!(&report.result, Some(StepResult::DatabaseLoaded(loaded)) if !loaded.settings.is_empty()))
                     .since_if(RELEASE_0_2, match &report.result {
                         Some(StepResult::ServerReplaced(_)) => true,
                         Some(StepResult::DatabaseLoaded(loaded)) =>

@@ -13,6 +13,10 @@ pub enum Accept {
     Definitions,
     /// Everything that `Definitions` accepts, plus rows and large objects that differ or are missing.
     Everything,
+    /// Like `Nothing`, but the tenant may lose the parts of its profile that the target cannot take.
+    OtherSettings,
+    DefinitionsAndOtherSettings,
+    EverythingAndOtherSettings,
 }
 
 impl Accept {
@@ -30,11 +34,29 @@ impl Accept {
     }
 
     pub fn allows_definitions(self) -> bool {
-        self != Accept::Nothing
+        self.with_other_settings(false) != Accept::Nothing
     }
 
     pub fn allows_rows(self) -> bool {
-        self == Accept::Everything
+        self.with_other_settings(false) == Accept::Everything
+    }
+
+    pub fn allows_other_settings(self) -> bool {
+        self != self.with_other_settings(false)
+    }
+
+    /// The same differences in definitions and rows, with or without other settings.
+    pub fn with_other_settings(self, are_allowed: bool) -> Accept {
+        let (without, with) = match self {
+            Accept::Nothing | Accept::OtherSettings => (Accept::Nothing, Accept::OtherSettings),
+            Accept::Definitions | Accept::DefinitionsAndOtherSettings => {
+                (Accept::Definitions, Accept::DefinitionsAndOtherSettings)
+            }
+            Accept::Everything | Accept::EverythingAndOtherSettings => {
+                (Accept::Everything, Accept::EverythingAndOtherSettings)
+            }
+        };
+        if are_allowed { with } else { without }
     }
 }
 
@@ -49,6 +71,9 @@ enum Stored {
 #[derive(Serialize, Deserialize)]
 enum Part {
     Definitions,
+    OtherSettings,
+    DefinitionsAndOtherSettings,
+    EverythingAndOtherSettings,
 }
 
 impl From<Stored> for Accept {
@@ -56,6 +81,9 @@ impl From<Stored> for Accept {
         match stored {
             Stored::Everything(is_accepted) => Accept::new(is_accepted, is_accepted),
             Stored::Only(Part::Definitions) => Accept::Definitions,
+            Stored::Only(Part::OtherSettings) => Accept::OtherSettings,
+            Stored::Only(Part::DefinitionsAndOtherSettings) => Accept::DefinitionsAndOtherSettings,
+            Stored::Only(Part::EverythingAndOtherSettings) => Accept::EverythingAndOtherSettings,
         }
     }
 }
@@ -66,6 +94,9 @@ impl From<Accept> for Stored {
             Accept::Nothing => Stored::Everything(false),
             Accept::Definitions => Stored::Only(Part::Definitions),
             Accept::Everything => Stored::Everything(true),
+            Accept::OtherSettings => Stored::Only(Part::OtherSettings),
+            Accept::DefinitionsAndOtherSettings => Stored::Only(Part::DefinitionsAndOtherSettings),
+            Accept::EverythingAndOtherSettings => Stored::Only(Part::EverythingAndOtherSettings),
         }
     }
 }

@@ -50,7 +50,7 @@ pub struct Options {
     /// The target may lack the point-in-time recovery that the source has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_no_pitr: bool,
-    /// The target may have other values of the settings that change what SQL means.
+    /// The tenant may lose the parts of its profile that the target cannot take.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_other_settings: bool,
     /// The move may be offline if it cannot be online. Before cluster version 13, every move may.

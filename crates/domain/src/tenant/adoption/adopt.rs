@@ -49,9 +49,9 @@ pub struct TakenOver {
     pub schema_checksum: String,
     /// Schema versions that the database has applied after a gap in its migration history.
     pub later_versions: Vec<u32>,
-    /// The locale that a copy of the database gets.
+    /// The database's locale, if it is a plain ICU locale.
     pub locale: Option<String>,
-    /// The settings that a copy of the database keeps.
+    /// Those of the database's settings that the registry may store.
     pub database_settings: DatabaseSettings,
 }
 

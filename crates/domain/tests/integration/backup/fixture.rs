@@ -267,6 +267,7 @@ impl TestCluster {
                     rows: 42,
                     differences: Vec::new(),
                     later_versions: Vec::new(),
+                    settings: Default::default(),
                 }))
             }
             _ => None,

@@ -337,6 +337,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     };
     let checked = Replace { refuses_older_schema: true, ..only_definitions.clone() };
     commands.push(("Backup.Restore.refuses_older_schema", Command::Backup(Backup::Restore(checked))));
+    for (file, accept_differences) in [
+        ("Backup.Restore.OtherSettings", Accept::OtherSettings),
+        ("Backup.Restore.DefinitionsAndOtherSettings", Accept::DefinitionsAndOtherSettings),
+        ("Backup.Restore.EverythingAndOtherSettings", Accept::EverythingAndOtherSettings),
+    ] {
+        let order = Replace { accept_differences, ..only_definitions.clone() };
+        commands.push((file, Command::Backup(Backup::Restore(order))));
+    }
     commands.push(("Backup.Restore.Definitions", Command::Backup(Backup::Restore(only_definitions))));
     commands.extend(online::grown_commands());
     commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));
@@ -363,6 +371,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let Command::ReportStep(mut replaced) = loaded.clone() else {
         unreachable!();
     };
+    let mut with_settings = replaced.clone();
+    if let Some(StepResult::DatabaseLoaded(loaded)) = &mut with_settings.result {
+        loaded.settings.insert("timezone".to_owned(), "Asia/Tokyo".to_owned());
+    }
+    commands.push(("ReportStep.DatabaseLoaded.settings", Command::ReportStep(with_settings)));
     let mut listed = replaced.clone();
     listed.result = Some(StepResult::ArchiveListed(Listed {
         empty: Default::default(),

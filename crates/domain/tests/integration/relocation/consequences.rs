@@ -12,8 +12,9 @@ use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult
 use reeve_domain::relocation::evacuation::{self, Plan};
 use reeve_domain::relocation::online::{self, Options, plan};
 use reeve_domain::relocation::upgrade::Upgrade;
-use reeve_domain::relocation::{consequences, move_tenant, server_settings};
+use reeve_domain::relocation::{consequences, move_tenant};
 use reeve_domain::tenant::database_settings;
+use reeve_domain::tenant::profile::meaning;
 use reeve_domain::{Command, OperationId, Refusal};
 
 use super::evacuation::{finish, start};
@@ -216,8 +217,8 @@ fn a_setting_that_would_change_for_the_tenant_is_a_consequence() {
     assert!(of_move(&world, "vn-2", Options::default()).is_empty());
 
     world.say(configure("vn-1", "timezone=Asia/Ho_Chi_Minh")).outcome.unwrap();
-    let changed =
-        "other_settings cho-ray: group vn-2 would change timezone from 'Asia/Ho_Chi_Minh' to 'Etc/UTC'";
+    let changed = "other_settings cho-ray: group vn-2 would change timezone from 'Asia/Ho_Chi_Minh' to 'Etc/UTC', \
+         because it has an older agent";
     assert_eq!(of_move(&world, "vn-2", Options::default()), [changed]);
     assert_refused(start_move(&mut world, "vn-2", Options::default()), "--allow-other-settings");
 
@@ -246,7 +247,7 @@ fn an_external_servers_settings_are_compared_and_unknown_ones_are_a_consequence(
         let agent = name("rds-1");
         let mut facts = world.state.groups[&name("rds")].members[0].facts.clone();
         let settings = &mut external::server(&mut facts).settings;
-        settings.extend(server_settings::COMPARED.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        settings.extend(meaning::COMPARED.map(|(name, value)| (name.to_owned(), value.to_owned())));
         settings.insert("timezone".to_owned(), zone.to_owned());
         world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
         let found = of_move(&world, "rds", Options::default());

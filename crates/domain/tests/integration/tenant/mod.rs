@@ -9,5 +9,6 @@ pub mod lineage;
 pub mod locale;
 mod location_history;
 pub mod maintenance;
+mod profile;
 pub mod rotation;
 mod sources;

@@ -24,6 +24,7 @@ pub mod marks;
 pub mod mask;
 pub mod mutant;
 pub mod online;
+pub mod profile;
 pub mod progress;
 pub mod provision;
 pub mod redact;

@@ -32,7 +32,7 @@ mod take_over;
 pub use self::catch_up::{catch_up, follow_history, follow_history_for_release};
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub use self::release::release;
-pub use self::restore::{create_options, prepare_swap};
+pub use self::restore::{prepare_swap, recorded_profile};
 pub use self::review::{Request, Review, review};
 pub use self::survey::databases;
 pub use self::take_over::{Kept, take_over};

@@ -12,6 +12,7 @@ use super::review::{Found, Request, some};
 use super::survey::Survey;
 use crate::error::Error;
 use crate::identifiers::{quoted, tenant_of};
+use crate::profile;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
@@ -50,7 +51,7 @@ pub(super) async fn find(
     obstacles.extend(of_privileged_owners(request, found));
     obstacles.extend(of_row_security(server, request, found));
     obstacles.extend(of_search_path(request, found));
-    obstacles.extend(of_properties(server, &found.survey));
+    obstacles.extend(of_properties(server, &found.survey).await?);
     let rows: Vec<(String, String)> =
         sqlx::query_as(FORBIDDEN).bind(request.allowed_extensions).fetch_all(session).await?;
     let mut by_kind: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -316,31 +317,12 @@ fn of_search_path(request: &Request<'_>, Found { survey, objects, renaming }: &F
 }
 
 /// A restore must be able to build a database like this one.
-pub(super) fn of_properties(server: &Server, survey: &Survey) -> Vec<String> {
-    let (account, encoding) = (quoted(&server.connector().account), &survey.properties.encoding);
-    let mut obstacles = BTreeSet::new();
+async fn of_properties(server: &Server, survey: &Survey) -> Result<Vec<String>, Error> {
+    let (mut obstacles, encoding) = (Vec::new(), &survey.properties.encoding);
     if encoding != "UTF8" {
-        obstacles.insert(format!("Its encoding is {encoding}; `reeve tenant import` converts it to UTF-8"));
+        obstacles.push(format!("Its encoding is {encoding}; `reeve tenant import` converts it to UTF-8"));
     }
-    for setting in &survey.properties.settings {
-        let name = &setting.name;
-        if !setting.is_unprivileged && !setting.is_granted {
-            obstacles.insert(format!(
-                "A restore would lose the setting {name}; run GRANT SET ON PARAMETER {name} TO {account}"
-            ));
-        }
-        let Some(role) = &setting.role else {
-            continue;
-        };
-        let option = match setting.is_unprivileged {
-            true if !survey.is(role, |role| role.is_usable) => "",
-            false if !survey.is(role, |role| role.can_be_altered) => " WITH ADMIN OPTION",
-            _ => continue,
-        };
-        obstacles.insert(format!(
-            "A restore would lose the settings that {role} has in the database; run GRANT {} TO {account}{option}",
-            quoted(role)
-        ));
-    }
-    obstacles.into_iter().collect()
+    let lost = profile::settings::sort(server, true, &survey.properties.settings).await?.obstacles;
+    obstacles.extend(lost.iter().map(|one| format!("In a restore, {one}")));
+    Ok(obstacles)
 }

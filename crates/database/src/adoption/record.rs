@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
+use reeve_domain::tenant::profile::Profile;
 use serde::{Deserialize, Serialize};
 
 use super::REFUSED;
 use super::objects::{Access, DATABASE_KEY, Defaults, Grant, Grantee, Object};
 use super::renaming::Renaming;
-use super::survey::Properties;
 use crate::error::Error;
 use crate::identifiers::{Ident, literal, quoted};
 use crate::server::{Server, Statement};
@@ -39,7 +39,7 @@ pub(super) struct Record {
     pub trusts_history: bool,
     pub renaming: Renaming,
     /// As they were before the adoption.
-    pub properties: Properties,
+    pub properties: Profile,
     /// The default privileges of the former owner, before the adoption.
     pub defaults: DefaultsList,
     /// Those of the tenant's owner role, right after the adoption. `None` until the adoption has finished.
@@ -54,7 +54,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub fn new(database: &str, renaming: Renaming, properties: Properties, defaults: Defaults) -> Record {
+    pub fn new(database: &str, renaming: Renaming, properties: Profile, defaults: Defaults) -> Record {
         Record {
             database: database.to_owned(),
             is_sealed: false,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 
 use super::REFUSED;
 use super::apply::Editor;
@@ -150,7 +151,8 @@ async fn give_back(editor: &mut Editor<'_>, record: &Record, survey: &Survey) ->
 
     let objects = editor.objects().await?;
     let mut statements = set_defaults(&objects, renaming.owner(), &former_defaults(&objects, record, survey));
-    statements.extend(former_properties(record, survey));
+    let listed = provision::database_settings::listed(editor.server, &renaming.tenant).await?;
+    statements.extend(former_properties(record, survey, &listed));
     editor.run("the default privileges and the settings", &statements).await?;
     editor.change_database(wanted).await?;
     // This removes the tenant's default privileges, and its grants on objects of extensions.
@@ -205,13 +207,14 @@ fn former_defaults(objects: &[Object], record: &Record, survey: &Survey) -> Defa
     merged.collect()
 }
 
-fn former_properties(record: &Record, survey: &Survey) -> Vec<Statement> {
+/// Removes the settings that Reeve has added. What the team has set since the adoption stays.
+fn former_properties(record: &Record, survey: &Survey, listed: &DatabaseSettings) -> Vec<Statement> {
     let (database, before, now) = (quoted(&record.database), &record.properties, &survey.properties);
-    let added = now.own_settings().filter(|one| before.own_settings().all(|other| other.name != one.name));
+    let added = now.own_settings().filter(|one| {
+        before.own(&one.name).is_none() && listed.get(&one.name.to_ascii_lowercase()) == Some(&one.value)
+    });
     let mut statements: Vec<Statement> =
         added.map(|one| format!("ALTER DATABASE {database} RESET {}", quoted(&one.name))).collect();
-    statements.extend(before.add_settings(&record.database, survey));
-    statements.push(format!("ALTER DATABASE {database} CONNECTION LIMIT {}", before.connection_limit));
     if now.comment.as_deref() == Some(READY) {
         let comment = before.comment.as_deref().map_or("NULL".to_owned(), literal);
         statements.push(format!("COMMENT ON DATABASE {database} IS {comment}"));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
-use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_proto::v1::LoadDatabase;
 use reeve_schema::{Layout, Setup};
 
@@ -177,13 +177,6 @@ impl Found {
         if !mapped.is_empty() {
             warnings.push(format!("A REVOKE from {mapped} will take effect only through a migration that Reeve applies or learns of"));
         }
-        let local = survey
-            .properties
-            .own_settings()
-            .filter(|one| database_settings::check(&one.name, &one.value).is_err());
-        warnings.extend(
-            local.map(|one| format!("The setting {} stays, but a move or a copy leaves it out", one.name)),
-        );
         let secured = self.objects.iter().filter(|one| one.has_row_security && !one.forces_row_security);
         let secured = some(secured.map(|table| table.name.clone()));
         if !secured.is_empty() && !renaming.follows_application {

@@ -6,22 +6,15 @@ WITH RECURSIVE others AS (
     WHERE member IN (SELECT oid FROM others WHERE rolname <> session_user) AND roleid IN (SELECT oid FROM others)
     UNION SELECT m.member, a.roleid FROM memberships m JOIN pg_auth_members a ON a.member = m.role
     WHERE a.roleid IN (SELECT oid FROM others) AND pg_get_userbyid(m.role) <> session_user
-), settings (role, name, value, setdatabase) AS (
-    SELECT s.setrole, split_part(one, '=', 1), substr(one, strpos(one, '=') + 1), s.setdatabase
+), settings (role, name, setdatabase) AS (
+    SELECT s.setrole, split_part(one, '=', 1), s.setdatabase
     FROM pg_db_role_setting s, unnest(s.setconfig) AS one
 )
 SELECT json_build_object(
-    'owner', pg_get_userbyid(d.datdba), 'encoding', pg_encoding_to_char(d.encoding),
-    'comment', shobj_description(d.oid, 'pg_database'), 'connection_limit', d.datconnlimit,
-    'collate', d.datcollate, 'ctype', d.datctype, 'locale_provider', d.datlocprovider,
-    'locale', coalesce(j ->> 'datlocale', j ->> 'daticulocale'), 'icu_rules', j ->> 'daticurules',
+    'owner', pg_get_userbyid(d.datdba),
     'is_template', d.datistemplate, 'allows_connections', d.datallowconn AND d.datconnlimit <> -2,
     'is_open_to_public', has_database_privilege('public', d.oid, 'CONNECT'),
     'is_open_to_account', has_database_privilege(d.oid, 'CONNECT'),
-    'settings', ARRAY(SELECT json_build_object('role', pg_get_userbyid(nullif(s.role, 0)), 'name', s.name, 'value', s.value,
-            'is_unprivileged', lower(s.name) IN (SELECT lower(name) FROM pg_settings WHERE context = 'user' UNION SELECT 'role'),
-            'is_granted', has_parameter_privilege(s.name, 'SET'))
-        FROM settings s WHERE s.setdatabase = d.oid AND (s.role = 0 OR s.role IN (SELECT oid FROM others))),
     'roles', (SELECT json_object_agg(r.rolname, json_build_object(
             'can_log_in', r.rolcanlogin, 'is_superuser', r.rolsuper, 'is_account', r.rolname = session_user,
             'is_administrator', r.rolsuper OR r.rolcreaterole OR r.rolreplication,
@@ -30,10 +23,8 @@ SELECT json_build_object(
             'has_session', r.oid IN (SELECT usesysid FROM pg_stat_activity WHERE datid = d.oid AND usesysid IS NOT NULL),
             'is_usable', pg_has_role(r.oid, 'USAGE') AND pg_has_role(r.oid,
                 CASE WHEN current_setting('server_version_num')::integer >= 160000 THEN 'SET' ELSE 'MEMBER' END),
-            'can_be_altered', current_setting('is_superuser')::boolean OR r.rolname = session_user OR NOT r.rolsuper
-                AND (current_setting('server_version_num')::integer < 160000 OR pg_has_role(r.oid, 'MEMBER WITH ADMIN OPTION')),
             'settings', ARRAY(SELECT name FROM settings s WHERE s.role = r.oid AND s.setdatabase IN (0, d.oid)),
             'member_of', coalesce(m.roles, '{}')))
         FROM others r LEFT JOIN (SELECT member, array_agg(pg_get_userbyid(role)) AS roles FROM memberships GROUP BY 1) m
             ON m.member = r.oid))::text
-FROM pg_database d, to_jsonb(d) AS j WHERE d.datname = $1
+FROM pg_database d WHERE d.datname = $1

@@ -30,7 +30,7 @@ use crate::tenant::TenantSpec;
 #[derive(Debug)]
 pub struct Kept {
     pub versions: Versions,
-    /// The ICU locale and the settings for a copy of the database.
+    /// The locale and the settings, as far as the registry can store them.
     pub locale: String,
     pub settings: DatabaseSettings,
     pub warnings: Vec<String>,
@@ -89,7 +89,8 @@ pub async fn take_over(
     let settings = record.properties.own_settings().filter_map(|setting| {
         Some((database_settings::check(&setting.name, &setting.value).ok()?, setting.value.clone()))
     });
-    Ok(Kept { versions, locale: record.properties.icu_locale(), settings: settings.collect(), warnings })
+    let locale = record.properties.locale.as_ref().and_then(|locale| locale.tag()).unwrap_or_default();
+    Ok(Kept { versions, locale, settings: settings.collect(), warnings })
 }
 
 /// Refuses a database that cannot be adopted. Otherwise saves the record, before anything changes.

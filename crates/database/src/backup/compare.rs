@@ -72,13 +72,7 @@ impl Source<'_> {
             let what = format!("is {schema_version}, but the backup's is {}", manifest.schema_version);
             differences.add("the schema version", what);
         }
-        Ok(DatabaseLoaded {
-            schema_version,
-            schema_checksum,
-            rows,
-            differences: Vec::new(),
-            later_versions: Vec::new(),
-        })
+        Ok(DatabaseLoaded { schema_version, schema_checksum, rows, ..DatabaseLoaded::default() })
     }
 
     /// Compares the definitions. Returns a summary of everything that was compared, to be shown if nothing differs.

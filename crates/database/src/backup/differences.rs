@@ -59,10 +59,10 @@ impl Differences {
 
     /// The differences that `accept` does not allow.
     pub fn refused(&self, accept: Accept) -> &[String] {
-        match accept {
-            Accept::Nothing => &self.all.lines,
-            Accept::Definitions => &self.of_rows.lines,
-            Accept::Everything => &[],
+        match (accept.allows_definitions(), accept.allows_rows()) {
+            (false, _) => &self.all.lines,
+            (true, false) => &self.of_rows.lines,
+            (true, true) => &[],
         }
     }
 

@@ -8,11 +8,11 @@
 //! tenant's migration role.
 
 use reeve_domain::TenantId;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
 use sqlx::PgConnection;
 use zeroize::Zeroizing;
 
 use super::bad_order;
-use crate::adoption;
 use crate::cdc::slots;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, ours, quoted};
@@ -72,7 +72,7 @@ impl<'a> SideDatabase<'a> {
     pub async fn create_placeholder(server: &Server, spec: &TenantSpec) -> Result<(), Error> {
         let temporary = format!("{}_new_{:016}", spec.id, 0);
         provision::drop_by_name(server, &temporary).await?;
-        let create = create_statement(server, spec, &temporary).await?;
+        let create = provision::create_with(server, &temporary, "");
         server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
         let mut statements = provision::grants_on(server, &temporary, &spec.id);
         statements.extend([
@@ -99,9 +99,18 @@ impl<'a> SideDatabase<'a> {
     /// Creates an empty database with the same grants as a new tenant's database. If an earlier attempt left the
     /// database behind, it is dropped first.
     pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
+        self.create_by(spec, provision::create_statement(self.server, spec, self.name).await?).await
+    }
+
+    /// Like [`SideDatabase::create`], for a database that gets its options and its settings from a profile.
+    pub async fn create_with(&self, spec: &TenantSpec, options: &str) -> Result<Loader<'_>, Error> {
+        let spec = TenantSpec { database_settings: DatabaseSettings::new(), ..spec.clone() };
+        self.create_by(&spec, provision::create_with(self.server, self.name, options)).await
+    }
+
+    async fn create_by(&self, spec: &TenantSpec, create: Statement) -> Result<Loader<'_>, Error> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());
-        let create = create_statement(self.server, spec, self.name).await?;
         self.server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
         let mut statements = provision::grants_on(self.server, self.name, self.tenant);
         statements.push(format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
@@ -213,11 +222,12 @@ impl Loader<'_> {
     }
 }
 
-/// `CREATE DATABASE` for a side database. An adopted tenant keeps its original's locale and connection limit.
-async fn create_statement(server: &Server, spec: &TenantSpec, name: &str) -> Result<Statement, Error> {
-    match adoption::create_options(server, &spec.id).await? {
-        Some(options) => Ok(provision::create_with(server, name, &options)),
-        None => provision::create_statement(server, spec, name).await,
+/// Whether the tenant's database is on the server, and is not an empty one that stands in for a lost database.
+pub async fn is_live(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    let comment = provision::comment(server, &server.database(tenant)).await?;
+    match server.is_adopted(tenant) {
+        true => Ok(comment.as_deref() != Some(PLACEHOLDER) && provision::exists(server, tenant).await?),
+        false => Ok(comment.as_deref() == Some(READY)),
     }
 }
 

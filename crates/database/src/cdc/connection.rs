@@ -123,6 +123,15 @@ impl Connection {
             password: connector.password_of(&connector.account),
             needs_scram: !server.is_shared(),
         };
+        Connection::last_row(socket, login, sql).await
+    }
+
+    /// Like [`Connection::query_once`], with any login.
+    pub(crate) async fn last_row(
+        socket: Box<dyn Stream>,
+        login: Login<'_>,
+        sql: &str,
+    ) -> Result<Vec<String>, Error> {
         let mut connection = Connection::start_up(socket, login, false).await?;
         let row = connection.query(sql, b'Z').await?;
         connection.terminate().await?;

@@ -224,6 +224,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
                AND NOT coalesce(r.rolname ~ '^t_[0-9a-f]{12}_(read|login|r[ow][0-9a-f]{12})$', false)
                AND NOT (coalesce(r.rolname ~ '_new_[0-9a-f]{16}$', false) AND v IN ('temp_file_limit=-1',
                     'session_replication_role=replica', 'transaction_timeout=0', 'deadlock_timeout=20ms', 'pgaudit.role='))
+               -- No tenant can connect to a side database. The swap lists its settings.
+               AND NOT (s.setrole = 0 AND coalesce(d.datname ~ '^t_[0-9a-f]{12}_(new|old)_[0-9a-f]{16}$', false))
                AND NOT (s.setrole = 0 AND v IN (
                     SELECT string_to_table(shobj_description(o.oid, 'pg_authid'), chr(10)) FROM {roles} o
                     WHERE o.rolname = (left(d.known_as, 14) || '_ddl')::name))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::relocation::server_settings::COMPARED;
+use reeve_domain::tenant::profile::meaning::COMPARED;
 use reeve_pki::relay::Target;
 use zeroize::Zeroizing;
 

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use reeve_domain::relocation::online::plan::PAUSE_TOO_LONG;
 use reeve_proto::v1::{MovePhase, MoveProgress, ReplicaIdentity};
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -72,6 +73,12 @@ pub trait Switch: Send {
     /// attempt must be called off, returns what it waited for.
     fn drain(&mut self) -> impl Future<Output = Result<Option<String>, Error>> + Send {
         std::future::ready(Ok(None))
+    }
+
+    /// Returns a check that fails if the copy's locale or settings differ from the source's. It runs while changes are
+    /// applied, so it borrows nothing.
+    fn check_profile(&self) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Undoes `close`. Safe to repeat.
@@ -294,6 +301,9 @@ impl Attempts {
 impl<S: Switch> Attempt<'_, '_, '_, S> {
     /// Does as much work as possible before the pause. Returns once the lag is small.
     async fn prepare(&mut self) -> Result<(), Error> {
+        // A server's settings may have changed since the comparison.
+        let checking = self.monitor.reporter.switch.check_profile();
+        self.monitor.while_applying(self.stream, NO_LIMIT, checking).await?;
         let mark = self.monitor.mark().await?;
         self.monitor.catch_up(self.stream, mark).await?;
         self.monitor.reporter.wait_for("the copy of unlogged tables, materialized views and large objects");

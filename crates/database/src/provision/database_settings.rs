@@ -4,11 +4,13 @@
 //! The comment on the tenant's `_ddl` role lists the applied settings, one per line. A tenant cannot change that
 //! comment. The isolation check accepts exactly the listed settings, and restores them when it repairs the database.
 //!
+//! The list also has the settings that came with the tenant's profile. The registry may not know them; see `profile`.
+//!
 //! An adopted database came with settings of its own, which that comment lists too. Reeve never changes or resets
 //! them. It only adds the settings that are missing.
 
 use reeve_domain::TenantId;
-use reeve_domain::tenant::database_settings::DatabaseSettings;
+use reeve_domain::tenant::database_settings::{DatabaseSettings, check};
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
@@ -21,7 +23,7 @@ use crate::tenant::TenantSpec;
 ///
 /// A large object belongs to the login that created it. A tenant has two logins, and its application switches between
 /// them at each password rotation. With this setting, both logins and the dump role can use every large object.
-const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
+pub(crate) const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 /// The functions that create a large object.
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
 const INVALID_VALUE: &str = "22023";
@@ -53,6 +55,11 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
     }
     if settings.is_empty() {
         return Ok(());
+    }
+    for (name, value) in listed(server, &tenant.id).await? {
+        if name != SHARED_LARGE_OBJECTS && check(&name, &value).is_err() && !server.is_adopted(&tenant.id) {
+            settings.entry(name).or_insert(value);
+        }
     }
     let statements = statements(server, &tenant.id, database, &settings).await?;
     let applied = server.execute_ending_blockers("postgres", &statements).await;
@@ -94,7 +101,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
             found.get(name).is_some_and(|found| is_adopted || found == value)
         };
         if !tenant.database_settings.iter().all(is_set) {
-            return apply(server, tenant, &database).await;
+            return add(server, tenant, &database).await;
         }
     }
     if !tenant.large_objects {
@@ -106,8 +113,19 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
     let is_granted = sqlx::query_scalar(query).bind(tenant.id.as_str());
     match is_granted.fetch_one(&mut session).await? {
         true => Ok(()),
-        false => apply(server, tenant, &database).await,
+        false => add(server, tenant, &database).await,
     }
+}
+
+/// Like [`apply`], but keeps every listed setting. The registry learns of a profile's only when the operation switches.
+async fn add(server: &Server, tenant: &TenantSpec, database: &str) -> Result<(), Error> {
+    let mut database_settings = DatabaseSettings::new();
+    if !server.is_adopted(&tenant.id) {
+        database_settings = listed(server, &tenant.id).await?;
+        database_settings.remove(SHARED_LARGE_OBJECTS);
+    }
+    database_settings.extend(tenant.database_settings.clone());
+    apply(server, &TenantSpec { database_settings, ..tenant.clone() }, database).await
 }
 
 /// Whether the tenant's database has been set up for large objects.
@@ -123,9 +141,14 @@ pub(super) fn require_large_objects(server: &Server) -> Result<(), Error> {
     server.capabilities().require(Capability::BuiltInPrivileges, what)
 }
 
+/// The settings that the isolation check accepts on the tenant's database.
+pub(crate) async fn listed(server: &Server, tenant: &TenantId) -> Result<DatabaseSettings, Error> {
+    read(server, LISTED, tenant.as_str()).await
+}
+
 /// The statements that give the tenant's database the settings that were last applied.
 pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
-    let listed = read(server, LISTED, tenant.as_str()).await?;
+    let listed = listed(server, tenant).await?;
     if listed.is_empty() || !super::exists(server, tenant).await? {
         return Ok(Vec::new());
     }
@@ -153,14 +176,19 @@ async fn statements(
 fn replace_all(tenant: &TenantId, database: &str, settings: &DatabaseSettings) -> Vec<Statement> {
     let mut statements = vec![format!("ALTER DATABASE {} RESET ALL", quoted(database))];
     statements.extend(settings.iter().map(|(name, value)| set(database, name, value)));
-    statements.push(format!(
+    statements.extend((database == tenant.as_str()).then(|| list(tenant, database)));
+    statements
+}
+
+/// The statement that lists exactly the settings of `database`, which must not be an adopted name.
+pub fn list(tenant: &TenantId, database: &str) -> Statement {
+    format!(
         "DO $reeve$ BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', {owner}, ( \
             SELECT array_to_string(setconfig, chr(10)) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
             WHERE d.datname = {database} AND s.setrole = 0)); END $reeve$",
         owner = literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
         database = literal(database),
-    ));
-    statements
+    )
 }
 
 /// Sets only the settings that the database lacks. A setting that is already listed gets the listed value, so that a
@@ -182,16 +210,21 @@ async fn add_missing(
         }
     }
     if !unlisted.is_empty() {
-        statements.push(format!(
-            "SELECT set_config('reeve.role', {}, true), set_config('reeve.database', {}, true), \
-                set_config('reeve.settings', {}, true)",
-            literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
-            literal(database),
-            literal(&unlisted.join(","))
-        ));
-        statements.push(APPEND_TO_LIST.to_owned());
+        statements.extend(append_to_list(tenant, database, &unlisted));
     }
     Ok(statements)
+}
+
+/// The statements that add these settings of the database to the list.
+pub(crate) fn append_to_list(tenant: &TenantId, database: &str, names: &[&str]) -> [Statement; 2] {
+    let arguments = format!(
+        "SELECT set_config('reeve.role', {}, true), set_config('reeve.database', {}, true), \
+            set_config('reeve.settings', {}, true)",
+        literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
+        literal(database),
+        literal(&names.join(","))
+    );
+    [arguments, APPEND_TO_LIST.to_owned()]
 }
 
 fn set(database: &str, name: &str, value: &str) -> Statement {
@@ -199,8 +232,8 @@ fn set(database: &str, name: &str, value: &str) -> Statement {
         (format!("ALTER DATABASE {} SET {}", quoted(database), quoted(name)), literal(value));
     match name {
         // `SET` would read the entire list as the name of one schema.
-        "search_path" => format!(
-            "SELECT set_config('search_path', {value}, true); {alter} FROM CURRENT; SET LOCAL search_path TO DEFAULT"
+        "search_path" | "temp_tablespaces" => format!(
+            "SELECT set_config('{name}', {value}, true); {alter} FROM CURRENT; SET LOCAL {name} TO DEFAULT"
         ),
         _ => format!("{alter} = {value}"),
     }

@@ -13,7 +13,7 @@ const ICU_COLLATIONS: &str =
 /// PostgreSQL accepts almost any text as an ICU locale, and sorts by the root locale if the text is unknown. So this
 /// function checks that each subtag appears in the name of some ICU collation. It does not require a collation for the
 /// complete locale, because ICU supports locales such as `zh-CN` and `en-VN` that have no collation of their own.
-pub(super) async fn options(server: &Server, locale: &str) -> Result<String, Error> {
+pub(crate) async fn options(server: &Server, locale: &str) -> Result<String, Error> {
     if locale.is_empty() {
         return Ok(String::new());
     }

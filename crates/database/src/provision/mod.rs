@@ -3,7 +3,7 @@
 pub mod database_settings;
 pub mod grants;
 pub mod large_objects;
-mod locale;
+pub(crate) mod locale;
 pub mod slugs;
 pub mod tenant_roles;
 
@@ -180,10 +180,13 @@ pub async fn create_statement(server: &Server, tenant: &TenantSpec, name: &str) 
     if tenant.large_objects {
         database_settings::require_large_objects(server)?;
     }
-    // The sum of both logins' limits, plus a few connections for migrations and maintenance.
-    let limit = tenant.connection_limit * 2 + 5;
-    let locale = locale::options(server, &tenant.locale).await?;
+    let (locale, limit) = (locale::options(server, &tenant.locale).await?, connection_limit(tenant));
     Ok(create_with(server, name, &format!(" ENCODING 'UTF8'{locale} CONNECTION LIMIT {limit}")))
+}
+
+/// The sum of both logins' limits, plus a few connections for migrations and maintenance.
+pub(crate) fn connection_limit(tenant: &TenantSpec) -> u32 {
+    tenant.connection_limit * 2 + 5
 }
 
 /// `CREATE DATABASE` for a database of this cluster. `options` begins with a space.

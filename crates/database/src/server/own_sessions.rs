@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 static OPENED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
-pub(super) fn note(database: &str) {
+pub(crate) fn note(database: &str) {
     *OPENED.lock().entry(database.to_owned()).or_default() += 1;
 }
 

@@ -12,7 +12,7 @@ use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_database::scram::verifier;
 use reeve_database::server::connector::Transport;
 use reeve_database::tenant::{Slot, TenantSpec};
-use reeve_database::{Error, admission};
+use reeve_database::{Error, admission, profile};
 use reeve_domain::TenantId;
 use reeve_schema::roles::{Role, RoleMap};
 use reeve_schema::{File, Kind, Layout, Migration, Setup};
@@ -302,11 +302,14 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
     let server = &postgres.server;
     let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
     postgres.as_operator("ALTER ROLE app IN DATABASE clinic SET app.org = 'a'").await;
-    let refusal = adoption::create_options(server, tenant).await.unwrap_err().to_string();
-    for obstacle in refusal.split(". ") {
+    let live = profile::read_catalog(server, tenant, "clinic").await.unwrap();
+    let obstacles = profile::obstacles(server, tenant, &live).await.unwrap();
+    assert!(!obstacles.is_empty());
+    for obstacle in obstacles {
         postgres.as_operator(obstacle.split_once("; run ").unwrap().1).await;
     }
     adoption::prepare_swap(server, tenant, "incoming").await.unwrap();
+    profile::apply(server, tenant, "incoming", &live).await.unwrap();
     let copied = "SELECT setconfig::text FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
         WHERE datname = 'incoming' AND setrole = 'app'::regrole";
     assert_eq!(as_role(postgres, "owner", "clinic", copied).await.unwrap(), ["{app.org=a}"]);

@@ -331,6 +331,7 @@ async fn dump_snapshot(server: &Server, database: &str, mut snapshot: Snapshot) 
         parts: Parts::begin().unwrap(),
         warnings: Vec::new(),
         slot_lsn: None,
+        profile: None,
     };
     (bytes, manifest)
 }

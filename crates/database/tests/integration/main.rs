@@ -39,6 +39,7 @@ mod logins;
 mod migrations;
 mod move_source;
 mod partitions;
+mod profile;
 mod provision;
 mod sequences;
 mod shared;

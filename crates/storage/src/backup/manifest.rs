@@ -35,6 +35,9 @@ pub struct Manifest {
     /// For the first backup of an online move: the WAL position at which the move's replication slot begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot_lsn: Option<u64>,
+    /// The database's locale and settings; see `reeve_domain::tenant::profile`. `None` before release 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<serde_json::Value>,
 }
 
 /// The hashes that a restored database is verified against, taken in the same snapshot as the dump.

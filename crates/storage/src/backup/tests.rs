@@ -28,6 +28,7 @@ async fn back_up(repository: &Repository, backup: &str, dump: &[u8]) -> Manifest
         parts,
         warnings: Vec::new(),
         slot_lsn: None,
+        profile: None,
     };
     repository.commit(backup, &manifest).await.unwrap()
 }

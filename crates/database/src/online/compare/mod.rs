@@ -81,6 +81,8 @@ pub(super) async fn run<S: Switch>(
     let (began, request) = (SystemTime::now(), monitor.permission.comparisons_requested);
     monitor.reporter.set_phase(MovePhase::Comparing);
     let (source, progress) = (monitor.source, monitor.reporter.progress.clone());
+    let checking = monitor.reporter.switch.check_profile();
+    monitor.while_applying(stream, NO_LIMIT, checking).await?;
     let mut sessions = [reader(source).await?, login::connect(target).await?];
     let mut differences = Differences::default();
     let listing = async {

@@ -10,6 +10,7 @@ use reeve_domain::machine::operation::{DesiredChange, Direction, Outcome, Progre
 use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::{Channel, Support};
 use reeve_domain::tenant::adoption;
+use reeve_domain::tenant::profile::arrival;
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, OperationId, State, Tenant};
 
@@ -47,10 +48,15 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => {
             let adopted = state.adoption_on(&tenant.id, &from.group);
+            let mut spec = wanted_spec(state, tenant, from.wanted.as_ref());
+            if arrival::is_placeholder(state, operation, from) {
+                spec.locale.clear();
+                spec.database_settings.clear();
+            }
             v1::TenantSpec {
                 adopted_database: adopted.map(|adopted| adopted.database.clone()).unwrap_or_default(),
                 may_drop_adopted: adopted.is_some_and(|adopted| adoption::may_drop(adopted, operation)),
-                ..wanted_spec(state, tenant, from.wanted.as_ref())
+                ..spec
             }
         }
         None => v1::TenantSpec { tenant_id: operation.tenant.to_string(), ..Default::default() },

@@ -10,6 +10,7 @@ use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::plan::Plan;
 use reeve_domain::relocation::online::switch::{self, SetHold};
 use reeve_domain::relocation::online::{self, Comparison, MoveProgress, Online, Options, Phase, SwitchMode};
+use reeve_domain::tenant::profile::arrival;
 use reeve_domain::tenant::resolve::Trust;
 use reeve_domain::values::Name;
 use reeve_domain::{Operation, Stamp, State, backup};
@@ -344,6 +345,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
                 operation.task.as_deref(),
                 Some(Task::Move(Move { accept_differences: Accept::Definitions, .. }))
             ),
+            compares_profile: arrival::is_compared(state, operation),
         }),
         Goal::FinishCopy => Input::FinishCopy(v1::FinishCopy {
             database,

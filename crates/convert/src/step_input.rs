@@ -16,8 +16,9 @@ use reeve_domain::relocation::online::slot_name;
 use reeve_domain::relocation::unknown_databases::{self, LISTED_MAX, Listed};
 use reeve_domain::relocation::whole_server::{self, ServerRestore};
 use reeve_domain::schema::migration::trial::Trial;
-use reeve_domain::tenant::erasure;
 use reeve_domain::tenant::maintenance::task::INVALID_INDEXES_MAX;
+use reeve_domain::tenant::profile::arrival;
+use reeve_domain::tenant::{database_settings, erasure};
 use reeve_domain::values::Slug;
 use reeve_domain::{Operation, Stamp, State, TenantId};
 
@@ -33,6 +34,32 @@ const DIFFERENCE_CHARS_MAX: usize = 400;
 
 /// The input of one of an operation's steps, if it takes any.
 pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
+    let mut input = of_task(state, operation, goal)?;
+    match &mut input {
+        Input::LoadDatabase(load) => load.profile = Some(profile_order(state, operation)),
+        Input::AdoptDatabase(adopt) => adopt.profile = Some(profile_order(state, operation)),
+        _ => {}
+    }
+    Some(input)
+}
+
+fn profile_order(state: &State, operation: &Operation) -> v1::ProfileOrder {
+    let (source, is_allowed) =
+        (arrival::of(state, operation), arrival::allows_other_settings(state, operation));
+    let is_arrival = source.is_some();
+    let source = source.unwrap_or_default();
+    v1::ProfileOrder {
+        is_arrival,
+        source_settings: source.inherited.into_iter().collect(),
+        source_settings_are_newer: source.is_newer,
+        source_was_adopted: source.was_adopted,
+        refuses_obstacles: is_allowed == Some(false),
+        is_trial: is_allowed.is_none(),
+        reports_settings: is_allowed.is_some() && state.cluster.version >= RELEASE_0_5,
+    }
+}
+
+fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
     if let Some(input) = online::input(state, operation, goal) {
         return Some(input);
     }
@@ -218,6 +245,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
             deletion: check_deletion(state, operation, is_reclaim),
             is_reclaim,
+            profile: None,
         }),
         (Source::Upload { schema_version }, Goal::LoadDatabase) => accepting(
             restore.accept_differences,
@@ -249,6 +277,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
                 _ => staged,
             },
             keep_as,
+            keeps_profile: restore.purpose == Purpose::Replace,
             advance_sequences: restore.purpose == Purpose::Replace,
             ..Default::default()
         }),
@@ -365,7 +394,7 @@ fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
 fn accepting(accept: Accept, load: v1::LoadDatabase) -> Input {
     Input::LoadDatabase(v1::LoadDatabase {
         accept_differences: accept.allows_rows(),
-        accept_definition_differences: accept == Accept::Definitions,
+        accept_definition_differences: accept.allows_definitions() && !accept.allows_rows(),
         ..load
     })
 }
@@ -461,6 +490,9 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                     .iter()
                     .take(differences::KEPT_MAX)
                     .map(|one| plain(one).chars().take(DIFFERENCE_CHARS_MAX).collect())
+                    .collect(),
+                settings: (loaded.database_settings.into_iter())
+                    .filter_map(|(name, value)| Some((database_settings::check(&name, &value).ok()?, value)))
                     .collect(),
             })
         }

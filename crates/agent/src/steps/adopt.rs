@@ -14,7 +14,7 @@ use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
 use sqlx::PgConnection;
 
-use super::{Context, database, deletion_marker, hba, migrate, relocate, roles};
+use super::{Context, backup, database, deletion_marker, hba, migrate, relocate, roles};
 
 /// Lists the collations whose version on this host differs from the version that the catalog records. Checks the
 /// database's default collation, and every collation that an index uses.
@@ -85,6 +85,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     // A move or a migration may have been running when the archive ended. Undo any temporary state that it left.
     relocate::unfreeze(context).await?;
     hosting.reopen_after_move(tenant).await?;
+    let (kept, settings) = Box::pin(backup::profile::keep_in_place(context, order.profile.as_ref())).await?;
+    loaded.database_settings = settings;
     migrator::disable(hosting.server(), tenant).await?;
     hosting.remove_streams(tenant).await?;
     let (ending, verifier) = (login.slot.ending(), hosting.server().password_value(&login.password));
@@ -97,10 +99,12 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
         "the restored database is at schema version {}; only the current password works",
         loaded.schema_version
     );
-    Ok(Outcome::Done(Proof {
+    let proof = Proof {
+        lines: kept.into_iter().chain([summary]).collect(),
+        schema: None,
         result: Some(step_report::Result::DatabaseLoaded(loaded)),
-        ..Proof::of(summary).with_warnings(&warnings)
-    }))
+    };
+    Ok(Outcome::Done(proof.with_warnings(&warnings)))
 }
 
 /// Looks up the database's applied migrations in the tenant's channel.

@@ -88,6 +88,7 @@ impl StepKind {
             differences::DEFINITIONS_CAPABILITY,
             reeve_domain::relocation::online::switch::COMPARE_CAPABILITY,
             database_settings::CAPABILITY,
+            reeve_domain::tenant::profile::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
             reeve_domain::schema::options::CAPABILITY,
             reeve_domain::schema::migration::data_loss::CAPABILITY,

@@ -18,6 +18,7 @@ mod errors;
 mod history;
 mod limits;
 mod moves;
+mod profiles;
 mod slow;
 mod statements;
 mod traffic;
@@ -235,6 +236,11 @@ async fn sync(
             if let Some(asked) = question.advice.clone() {
                 let adviser = adviser.clone();
                 answering.spawn(async move { (question.id, adviser.answer(asked).await) });
+                continue;
+            }
+            if let Some(asked) = question.profiles.clone() {
+                let hosting = hosting.clone();
+                answering.spawn(async move { (question.id, profiles::answer(hosting, asked).await) });
                 continue;
             }
             if let Some(asked) = question.adoption.clone() {

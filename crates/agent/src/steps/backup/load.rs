@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use reeve_database::Error;
 use reeve_database::backup::archive::{Archive, Chunks, Entry};
 use reeve_database::backup::differences::{self, Differences};
 use reeve_database::backup::restore::session::attempt;
@@ -15,6 +14,7 @@ use reeve_database::backup::{bad_order, compare, contents, verify};
 use reeve_database::identifiers::tenants_own;
 use reeve_database::schema::ledger::Ledger;
 use reeve_database::schema::{audited_tables, baseline, privileges};
+use reeve_database::{Error, profile};
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::frozen_text::{ACCEPTED, NOT_CHECKED};
 use reeve_host::failpoint::{self, Failpoint};
@@ -80,7 +80,12 @@ async fn load_into(
     archive.convert(context.hosting.server()).await?;
     let recorded = manifest.as_ref().and_then(|manifest| manifest.contents.as_ref());
     let recorded = recorded.filter(|recorded| recorded.version == contents::VERSION);
-    let loader = side.create(context.tenant).await?;
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let wanted =
+        Box::pin(backup::profile::choose(context, order, manifest.as_ref(), &archive.entries)).await?;
+    let options = profile::create_options(server, context.tenant, &wanted.profile).await?;
+    let loader = side.create_with(context.tenant, &options).await?;
+    Box::pin(profile::apply(server, tenant, side.name(), &wanted.while_loading)).await?;
     let upload_channel = match manifest {
         Some(_) => None,
         None => Some(channel(context).await?),
@@ -128,14 +133,18 @@ async fn load_into(
         warn!(database = side.name(), difference, "a loaded database differs from its source");
     }
     loaded.differences = differences.check(accept(order))?;
+    let applied = Box::pin(profile::apply(server, tenant, side.name(), &wanted.profile)).await?;
+    loaded.database_settings = backup::profile::changes(context, order.profile.as_ref(), &applied.found);
     check_isolation(context, side).await?;
     side.mark_ready().await?;
     let mut proof = proof(loaded, &compared, indexes, &differences);
+    proof.lines.splice(..0, backup::profile::kept_line(&applied.kept));
     if let Some((summary, repository)) = proof.lines.last_mut().zip(repository) {
         *summary += &access::fallback_note(&repository);
     }
     let mut warnings = manifest.map(|manifest| manifest.warnings).unwrap_or_default();
     warnings.extend(differences.refreshed);
+    warnings.extend(wanted.warnings);
     Ok(proof.with_warnings(&warnings))
 }
 

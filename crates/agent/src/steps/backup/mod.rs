@@ -12,6 +12,7 @@ mod file_privileges;
 mod load;
 mod lost_writes;
 mod masked_export;
+pub(super) mod profile;
 pub(super) mod sequences;
 pub(super) mod swap;
 mod take;

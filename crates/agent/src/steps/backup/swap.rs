@@ -7,12 +7,14 @@ use std::time::Duration;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::identifiers::quoted;
 use reeve_database::online::closing;
+use reeve_database::provision::database_settings;
 use reeve_database::server::adopted;
 use reeve_database::{Error, adoption};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
 
+use super::profile;
 use super::sequences::{self, Handover};
 use crate::hosting::{Hosting, MAY_END};
 use crate::steps::{Context, database};
@@ -45,8 +47,13 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     adopted::refuse_foreign_database(hosting.server(), tenant).await?;
-    // This comes before the empty database below is created, because it copies from the tenant's database if it exists.
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
+    let lost_settings = match order.keeps_profile {
+        true => Box::pin(profile::carry_over(context, incoming.name())).await?,
+        false => Vec::new(),
+    };
+    let is_adopted = hosting.server().is_adopted(tenant);
+    let list = (!is_adopted).then(|| database_settings::list(tenant, incoming.name()));
     let name = hosting.server().database(tenant);
     let is_lost = oid(hosting, &name).await?.is_none();
     if is_lost {
@@ -83,7 +90,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         }
         None => (None, Vec::new()),
     };
-    statements.extend(comment);
+    statements.extend(comment.into_iter().chain(list));
     statements.extend(renames);
     let (began, spared) = (Instant::now(), handover.pids.clone());
     let swap = hosting.server().execute_ending_blockers_during(&statements, Box::pin(handover.run(context)));
@@ -96,7 +103,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         began.elapsed().as_millis(),
         order.keep_as
     ));
-    Ok(Outcome::Done(proof.with_warnings(&handover.warnings)))
+    Ok(Outcome::Done(proof.with_warnings(&handover.warnings).with_warnings(&lost_settings)))
 }
 
 /// Creates an empty database in place of the tenant's lost one. It does not count as ready, so that undoing the restore

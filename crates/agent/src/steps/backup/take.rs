@@ -9,7 +9,7 @@ use reeve_database::backup::{bad_order, program, shortened, unlogged};
 use reeve_database::online::source::Source;
 use reeve_database::online::{publication, slot};
 use reeve_database::server::connect;
-use reeve_database::{Error, Server, provision, roles};
+use reeve_database::{Error, Server, profile, provision, roles};
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -192,6 +192,9 @@ impl Attempt<'_> {
         let (progress, id) = (self.context.progress, &self.backup.backup_id);
         let database = &self.server.database_of(&self.backup.tenant_id);
         progress.begin("dumping", 0, "bytes");
+        let owner =
+            TenantId::parse(&self.backup.tenant_id).map_err(|_| bad_order("the backup names no tenant"))?;
+        let profile = Box::pin(profile::read(&self.server, &owner, database)).await?;
         let (mut snapshot, slot_lsn) = Box::pin(self.open_snapshot()).await?;
         if self.is_standby && snapshot.has_unlogged_tables {
             return Err(needs_primary("the database has unlogged tables"));
@@ -241,6 +244,7 @@ impl Attempt<'_> {
             parts: parts.clone(),
             warnings,
             slot_lsn,
+            profile: profile::stored::for_manifest(&profile),
         };
         drop(snapshot);
 

@@ -12,7 +12,6 @@ use futures::future::select_all;
 use futures::stream::{self, FuturesUnordered};
 use reeve_database::backup::archive::Chunks;
 use reeve_database::backup::dump::{self, QUOTE_ALL, dump_failed};
-use reeve_database::identifiers::literal;
 use reeve_database::progress::Progress;
 use reeve_database::{Error, roles};
 use reeve_host::TlsFiles;
@@ -29,7 +28,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::Services;
+use super::{Services, profile};
 use crate::steps::Context;
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -52,15 +51,7 @@ pub(super) async fn export(services: &Services, context: &Context<'_>, order: &T
 /// settings only with `--create`.
 pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Error> {
     let tenant = context.tenant;
-    let mut warnings = Vec::new();
-    if !tenant.locale.is_empty() {
-        warnings.push(format!("without pg_restore --create, create the database with: TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {}", literal(&tenant.locale)));
-    }
-    for (name, value) in &tenant.database_settings {
-        let value = if name == "search_path" { value.clone() } else { literal(value) };
-        warnings
-            .push(format!("without pg_restore --create, also run: ALTER DATABASE NAME SET {name} = {value}"));
-    }
+    let mut warnings = Box::pin(profile::export_hints(context)).await?;
     let query = "SELECT string_agg(DISTINCT role::regrole::text, ', ') FROM pg_policy, unnest(polroles) AS role WHERE role <> 0";
     let server = context.hosting.server();
     let mut session = server.control(&server.database(&tenant.id)).await?;

@@ -9,9 +9,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use reeve_client::grpc::Api;
 use reeve_convert::time::length;
-use reeve_database::Error;
 use reeve_database::backup::bad_order;
 use reeve_database::identifiers::literal;
 use reeve_database::online::follow::{self, Follow};
@@ -20,7 +20,9 @@ use reeve_database::online::switch::{Permission, Switch};
 use reeve_database::online::{closing, login};
 use reeve_database::roles::migrator;
 use reeve_database::server::connector::through_relay;
+use reeve_database::{Error, profile};
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::tenant::profile::OTHER_SETTINGS;
 use reeve_host::TlsFiles;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -90,7 +92,7 @@ async fn follow_target(
     departure: &Departure<'_>,
 ) -> Result<Vec<String>, Error> {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
-    let mut switch = MoveSwitch { context, registry, departure };
+    let mut switch = MoveSwitch { context, registry, departure, compared: None };
     loop {
         switch.reopen().await?;
         switch.hold(false).await?;
@@ -99,6 +101,7 @@ async fn follow_target(
         migrator::disable(server, tenant).await?;
         let password = password::read(context, &order.name)?;
         let (target, options) = reach(context, registry, tls, &password).await?;
+        switch.compared = order.compares_profile.then(|| options.clone());
         let follow = Follow {
             source: Source::of_tenant(server, tenant, &order.name),
             connection: None,
@@ -239,6 +242,8 @@ struct MoveSwitch<'a> {
     context: &'a Context<'a>,
     registry: &'a Registry<'a>,
     departure: &'a Departure<'a>,
+    /// The copy, if its profile must be the source's.
+    compared: Option<PgConnectOptions>,
 }
 
 impl Switch for MoveSwitch<'_> {
@@ -279,6 +284,25 @@ impl Switch for MoveSwitch<'_> {
 
     async fn drain(&mut self) -> Result<Option<String>, Error> {
         self.departure.drain().await
+    }
+
+    fn check_profile(&self) -> BoxFuture<'static, Result<(), Error>> {
+        let (server, tenant) = (self.context.hosting.server().clone(), self.context.tenant.id.clone());
+        let copy = self.compared.clone();
+        Box::pin(async move {
+            let Some(copy) = copy else {
+                return Ok(());
+            };
+            let differences = profile::differences(&server, &tenant, &copy).await?;
+            if differences.is_empty() {
+                return Ok(());
+            }
+            let why = format!(
+                "in the copy, {}. Start again, which copies the present settings, or add --allow-other-settings",
+                differences.join("; ")
+            );
+            Err(Error::permanent(OTHER_SETTINGS, why))
+        })
     }
 
     async fn reopen(&mut self) -> Result<(), Error> {

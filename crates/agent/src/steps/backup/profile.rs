@@ -1,0 +1,259 @@
+//! Chooses the profile that a step gives to a tenant's database, and reports what was kept and what was lost.
+
+use std::collections::HashMap;
+
+use reeve_database::backup::archive::Entry;
+use reeve_database::backup::side;
+use reeve_database::identifiers::literal;
+use reeve_database::profile::{self, stored};
+use reeve_database::{Error, adoption, roles};
+use reeve_domain::TenantId;
+use reeve_domain::tenant::database_settings::DatabaseSettings;
+use reeve_domain::tenant::profile::{OTHER_SETTINGS, Profile, meaning};
+use reeve_proto::v1::load_database::Source;
+use reeve_proto::v1::{LoadDatabase, ProfileOrder};
+use reeve_storage::backup::Manifest;
+use tracing::warn;
+
+use crate::steps::Context;
+
+/// From this attempt on, any failure to read the live database counts as damage.
+const LAST_ATTEMPTS_FROM: u32 = 3;
+const UNKNOWN_VALUES: &str =
+    "the time zone and other settings may change, because the backup does not have those of its server";
+const UNKNOWN_ADOPTED: &str =
+    "the adopted database's locale and settings may change, because the backup does not have them";
+
+/// The profile for a load.
+pub(super) struct Wanted {
+    pub profile: Profile,
+    /// The profile until the rows are loaded and compared.
+    pub while_loading: Profile,
+    /// What the database will lack.
+    pub warnings: Vec<String>,
+}
+
+/// Fails if the database would lack a part of its profile, unless the order allows that.
+pub(super) async fn choose(
+    context: &Context<'_>,
+    load: &LoadDatabase,
+    manifest: Option<&Manifest>,
+    entries: &[Entry],
+) -> Result<Wanted, Error> {
+    let (server, tenant, order) =
+        (context.hosting.server(), context.tenant, load.profile.clone().unwrap_or_default());
+    let recorded = match manifest {
+        Some(manifest) => stored::of_manifest(manifest),
+        None => {
+            let entry =
+                entries.iter().find(|one| one.kind == stored::ENTRY_KIND && one.name == stored::ENTRY_NAME);
+            entry.and_then(|entry| stored::of_upload(&entry.create))
+        }
+    };
+    let money_format = recorded.as_ref().and_then(Profile::money_format).map(str::to_owned);
+    let mut obstacles = Vec::new();
+    let mut profile = match manifest {
+        None => recorded.unwrap_or_default(),
+        Some(manifest) if order.is_arrival => {
+            of_arrival(context, load, &order, manifest, recorded, &mut obstacles).await?
+        }
+        Some(_) => in_place(context, recorded).await?,
+    };
+    profile.inherited.retain(|name, _| meaning::is_compared(name));
+    let mut warnings = Vec::new();
+    if let Some(Source::Masked(_)) = load.source {
+        let custom = profile.own_settings().filter(|one| one.is_custom());
+        warnings.extend(
+            custom
+                .map(|one| format!("a masked copy lacks the setting {}, which may hold a secret", one.name)),
+        );
+        profile.settings.retain(|one| !one.is_custom());
+    }
+    let profile = with_registered(context, profile);
+    obstacles.extend(profile::obstacles(server, &tenant.id, &profile).await?);
+    if order.refuses_obstacles && !obstacles.is_empty() {
+        let why =
+            format!("{}. To accept that, start again with --allow-other-settings", obstacles.join(". "));
+        return Err(Error::permanent(OTHER_SETTINGS, why));
+    }
+    let advice = if order.is_trial { " (a real load needs --allow-other-settings for this)" } else { "" };
+    warnings.extend(obstacles.iter().map(|one| format!("{one}{advice}")));
+    Ok(Wanted { while_loading: profile.for_load(money_format.as_deref()), profile, warnings })
+}
+
+/// For a database that comes from another server or another tenant.
+async fn of_arrival(
+    context: &Context<'_>,
+    load: &LoadDatabase,
+    order: &ProfileOrder,
+    manifest: &Manifest,
+    recorded: Option<Profile>,
+    obstacles: &mut Vec<String>,
+) -> Result<Profile, Error> {
+    let of_registry: DatabaseSettings = order.source_settings.clone().into_iter().collect();
+    let profile = match recorded {
+        // A scratch server does not have the settings of its archive's group.
+        Some(recorded) if !manifest.is_point_in_time && !order.source_settings_are_newer => {
+            return Ok(recorded);
+        }
+        Some(recorded) => recorded,
+        None => {
+            if let Some(original) = of_original(context, load).await? {
+                return Ok(original);
+            }
+            obstacles.extend(order.source_was_adopted.then(|| UNKNOWN_ADOPTED.to_owned()));
+            Profile::default()
+        }
+    };
+    obstacles.extend(of_registry.is_empty().then(|| UNKNOWN_VALUES.to_owned()));
+    Ok(Profile { inherited: of_registry, ..profile })
+}
+
+/// The profile of the tenant that is being copied, if its database is on this server.
+async fn of_original(context: &Context<'_>, load: &LoadDatabase) -> Result<Option<Profile>, Error> {
+    let backup = match &load.source {
+        Some(Source::Backup(backup)) => Some(backup),
+        Some(Source::Masked(masked)) => masked.backup.as_ref(),
+        Some(Source::Upload(_)) | None => None,
+    };
+    let original = backup.and_then(|backup| TenantId::parse(&backup.tenant_id).ok());
+    let Some(original) = original.filter(|original| *original != context.tenant.id) else {
+        return Ok(None);
+    };
+    let server = context.hosting.server();
+    let Some(mut profile) = live(context, &original).await? else {
+        return Ok(None);
+    };
+    let database = server.database(&original);
+    roles::admit_dump(server, &database).await?;
+    match profile::read(server, &original, &database).await {
+        Ok(whole) => profile = whole,
+        Err(error) => damaged(context, error)?,
+    }
+    Ok(Some(profile))
+}
+
+/// For a database that replaces the tenant's where it is. It goes on following its group, so nothing is inherited.
+async fn in_place(context: &Context<'_>, recorded: Option<Profile>) -> Result<Profile, Error> {
+    let tenant = &context.tenant.id;
+    let Some(mut profile) = live(context, tenant).await? else {
+        let of_adoption = adoption::recorded_profile(context.hosting.server(), tenant).await?;
+        let profile = recorded.or(of_adoption).unwrap_or_default();
+        return Ok(Profile { inherited: DatabaseSettings::new(), ..profile });
+    };
+    match recorded {
+        Some(recorded) if profile.extras.origin.is_none() => profile.extras = recorded.extras,
+        // The swap merges the live publications into these, which also cover the tables that were dropped since.
+        Some(recorded) => profile.extras.publications = recorded.extras.publications,
+        None => {}
+    }
+    Ok(profile)
+}
+
+/// The profile of a tenant's database on this server, without inherited values. A damaged database's has no extras.
+async fn live(context: &Context<'_>, tenant: &TenantId) -> Result<Option<Profile>, Error> {
+    let server = context.hosting.server();
+    if !side::is_live(server, tenant).await? {
+        return Ok(None);
+    }
+    let database = server.database(tenant);
+    match profile::read_own(server, tenant, &database).await {
+        Ok(profile) => Ok(Some(profile)),
+        Err(error) => {
+            damaged(context, error)?;
+            profile::read_catalog(server, tenant, &database).await.map(Some)
+        }
+    }
+}
+
+/// Returns the error if another attempt may succeed. A damaged database must not prevent its own restore.
+fn damaged(context: &Context<'_>, error: Error) -> Result<(), Error> {
+    let is_late = context.attempt.is_some_and(|(key, _)| key.attempt >= LAST_ATTEMPTS_FROM);
+    if !(error.is_permanent() || error.code().starts_with("58") || is_late) {
+        return Err(error);
+    }
+    warn!(%error, "cannot read all of a live database's profile");
+    Ok(())
+}
+
+/// An adopted database gets a channel's new settings with its next migration, which also lists them as permitted.
+fn with_registered(context: &Context<'_>, profile: Profile) -> Profile {
+    match context.hosting.server().is_adopted(&context.tenant.id) {
+        true => profile,
+        false => profile.with_registered(&context.tenant.database_settings),
+    }
+}
+
+/// Gives `incoming` the profile that the tenant's database has now. Returns a warning for each setting that it lacks.
+pub(super) async fn carry_over(context: &Context<'_>, incoming: &str) -> Result<Vec<String>, Error> {
+    let Some(live) = live(context, &context.tenant.id).await? else {
+        return Ok(Vec::new());
+    };
+    let profile = with_registered(context, live);
+    Ok(profile::apply(context.hosting.server(), &context.tenant.id, incoming, &profile).await?.obstacles)
+}
+
+/// Gives a database that came with its whole server the values of the lost group. Returns a line for the proof, and the
+/// changes for the registry.
+pub(in crate::steps) async fn keep_in_place(
+    context: &Context<'_>,
+    order: Option<&ProfileOrder>,
+) -> Result<(Option<String>, HashMap<String, String>), Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let database = server.database(tenant);
+    let inherited: DatabaseSettings =
+        order.into_iter().flat_map(|order| order.source_settings.clone()).collect();
+    let kept = profile::keep_values(server, tenant, &database, &inherited).await?;
+    let found = profile::read_catalog(server, tenant, &database).await?;
+    Ok((kept_line(&kept), changes(context, order, &found)))
+}
+
+/// The line of a proof that names the values that were set on the database.
+pub(super) fn kept_line(kept: &DatabaseSettings) -> Option<String> {
+    let all: Vec<String> = kept.iter().map(|(name, value)| format!("{name} = {}", literal(value))).collect();
+    (!all.is_empty())
+        .then(|| format!("kept as settings of the database, because this server differs: {}", all.join(", ")))
+}
+
+/// The value of `DatabaseLoaded.database_settings` for a database with the profile `found`.
+pub(super) fn changes(
+    context: &Context<'_>,
+    order: Option<&ProfileOrder>,
+    found: &Profile,
+) -> HashMap<String, String> {
+    match order.is_some_and(|order| order.reports_settings) {
+        true => found.changes_to(&context.tenant.database_settings).into_iter().collect(),
+        false => HashMap::new(),
+    }
+}
+
+/// What the user must do so that a restored export has the tenant's locale and settings.
+pub(super) async fn export_hints(context: &Context<'_>) -> Result<Vec<String>, Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let database = server.database(tenant);
+    roles::admit_dump(server, &database).await?;
+    let profile = profile::read(server, tenant, &database).await?;
+    let set = |name: &str, value: &str| {
+        let value = if name == "search_path" { value.to_owned() } else { literal(value) };
+        format!("also run: ALTER DATABASE NAME SET {} = {value}", name.to_ascii_lowercase())
+    };
+    let mut hints = Vec::new();
+    if let Some(locale) = profile.locale.as_ref().filter(|locale| !locale.is_plain()) {
+        let options = profile::locale_options(server, locale).await?;
+        hints.push(format!(
+            "without pg_restore --create, create the database with: TEMPLATE template0{options}"
+        ));
+    }
+    for one in profile.own_settings() {
+        if one.is_registrable() {
+            hints.push(format!("without pg_restore --create, {}", set(&one.name, &one.value)));
+        } else if one.name != "lo_compat_privileges" {
+            hints.push(format!("without pg_restore --create, the database lacks the setting {}", one.name));
+        }
+    }
+    let unusual = profile.inherited.iter().filter(|(name, value)| !meaning::is_default(name, value));
+    hints.extend(
+        unusual.map(|(name, value)| format!("the dump lacks the server's settings; {}", set(name, value))),
+    );
+    Ok(hints)
+}

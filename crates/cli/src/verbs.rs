@@ -78,7 +78,7 @@ pub const VERBS: &[Verb] = &[
         Kind::DataLoss,
     ]),
     verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
-    verb("tenant reclaim", Changes, ITEM).reason(),
+    verb("tenant reclaim", Changes, ITEM).reason().accepts(&[Kind::OtherSettings]),
     verb("tenant erase", Destroys, ITEM).reason().accepts(&[Kind::CopiesRemain, Kind::RowsRemain]),
     verb("tenant erasure", Reads, ITEM),
     verb("tenant move", Changes, ITEM).reason().accepts(MOVING),

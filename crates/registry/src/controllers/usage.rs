@@ -26,6 +26,8 @@ use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An agent fetches its questions once a second, and has another second for this one.
+const PROFILES_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// A cloneable handle on one node's usage reports and queued questions.
 #[derive(Clone, Default)]
@@ -63,6 +65,14 @@ impl UsageTracker {
     pub fn with_measurements<T>(&self, read: impl FnOnce(Measurements<'_>) -> T) -> T {
         let (reports, averages) = (self.reports.lock(), self.averages.lock());
         read(Measurements { reports: &reports, averages: &averages, now: wall() })
+    }
+
+    /// Passes an encoded `ProfileQuestion` to a member, and returns its encoded answer if that comes in time.
+    pub async fn profiles(&self, member: Name, question: &[u8]) -> Option<Vec<u8>> {
+        let profiles = Some(prost::Message::decode(question).ok()?);
+        let answer = self.ask(member, ActivityQuestion { profiles, ..Default::default() });
+        let answer = tokio::time::timeout(PROFILES_TIMEOUT, answer).await.ok()?.ok()?;
+        answer.profiles.as_ref().map(prost::Message::encode_to_vec)
     }
 
     /// Queues a question, which the member receives in the response to its next call. Dropping the returned receiver

@@ -82,6 +82,7 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
         liveness: ctx.liveness.clone(),
         database_stats: ctx.database_stats.clone(),
         replication: ctx.replication.clone(),
+        usage: ctx.usage.clone(),
         carrier: Arc::new(bearer),
     });
     let peer_listener =

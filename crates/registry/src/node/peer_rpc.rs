@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use crate::archive::{Archive, Change, LIMIT_MAX};
 use crate::authority::{Authority, IssueError, SigningRequest};
 use crate::controllers::{
-    AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker, ReplicationTracker,
+    AgentHeartbeat, DatabaseSample, DatabaseStatsTracker, LivenessTracker, ReplicationTracker, UsageTracker,
 };
 use crate::policy::LeaderCheck;
 use reeve_consensus::{Consensus, ForwardedProposal, PeerHandlers};
@@ -33,6 +33,12 @@ pub enum LeaderRequest {
     Sight(AgentHeartbeat),
     /// Return each agent's last heartbeat.
     Sightings,
+    /// Ask an agent a `v1::ProfileQuestion`. `Carried` holds its `v1::ProfileAnswer`.
+    Profiles {
+        agent: Name,
+        #[serde(with = "serde_bytes")]
+        question: Vec<u8>,
+    },
     /// Handle a call that only the leader can serve.
     Carry(ForwardedCall),
     /// Record an agent's database statistics.
@@ -187,6 +193,7 @@ pub struct LeaderServices {
     pub liveness: LivenessTracker,
     pub database_stats: DatabaseStatsTracker,
     pub replication: ReplicationTracker,
+    pub usage: UsageTracker,
     pub carrier: Arc<dyn ForwardedCallHandler>,
 }
 
@@ -216,6 +223,12 @@ impl PeerRpcHandler {
                 LeaderResponse::Heard
             }
             LeaderRequest::Sightings => LeaderResponse::Sightings(seen(&services.liveness.own())),
+            LeaderRequest::Profiles { agent, question } => {
+                match services.usage.profiles(agent, &question).await {
+                    Some(answer) => LeaderResponse::Carried(answer),
+                    None => LeaderResponse::Refused("the agent did not answer".to_owned()),
+                }
+            }
             LeaderRequest::Measured(measured) => {
                 services.database_stats.note(measured);
                 LeaderResponse::Heard
@@ -343,6 +356,7 @@ mod tests {
             LeaderRequest::Issue(serde_json::from_str(order).unwrap()),
             LeaderRequest::Sight(beat),
             LeaderRequest::Sightings,
+            LeaderRequest::Profiles { agent: agent.clone(), question: vec![1, 2] },
             LeaderRequest::Carry(ForwardedCall {
                 rpc: "/reeve.v1.ClusterService/RemoveNode".to_owned(),
                 caller: vec![1, 2],

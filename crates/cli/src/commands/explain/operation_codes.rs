@@ -274,6 +274,13 @@ pub(super) const CODES: &[Row] = &[
         "Choose a later time, or repeat the restore with `--keep-version` and then migrate the tenant.",
     ),
     (
+        "OTHER_SETTINGS",
+        "The server cannot take the tenant's locale, or one of its settings. In an online move, a server's settings may \
+         also have changed since the copy was made. No database was replaced.",
+        "Do what the message says, such as installing the locale, and repeat the command. To go on without, add \
+         `--allow-other-settings`.",
+    ),
+    (
         "SWAP_FAILED",
         "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",

@@ -66,7 +66,7 @@ async fn recover(
     let takeover = Takeover::Rehearsal { scratch_url: format!("file://{}", scratch.display()) };
     let mut progress = restore_registry(source, machine, &args.admin, checked.postgres, &takeover, session)?;
     let admin = start_registry(None, machine, &progress, session).await?;
-    // No application uses a rehearsal's tenants, and the report names the groups that have settings.
+    // No application uses a rehearsal's tenants, so this machine may lack their locales.
     let admin = admin.accepting(Kind::OtherSettings);
     let recovered = groups::recover(machine, &mut progress, BTreeSet::new(), &admin).await?;
     Ok(Report::rehearsal(&progress, &recovered))

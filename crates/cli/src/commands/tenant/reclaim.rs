@@ -34,7 +34,7 @@ pub struct Reclaim {
     /// IP ranges that may connect; by default the fleet's allowlist
     #[arg(long, value_delimiter = ',', value_name = "CIDRS")]
     allow: Vec<String>,
-    /// The ICU locale that the tenant was created with. Later restores and moves use it
+    /// The ICU locale that the tenant was created with, for `reeve tenant get`. The database keeps its own
     #[arg(long, value_name = "LOCALE")]
     locale: Option<String>,
     /// The group that has the database, if Reeve has not reported the database

@@ -78,8 +78,8 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
     app.expect(&format!("{offline} --dry-run"), 4, &["does not allow extension tcn"])?;
     external.sql("vinh", "DROP EXTENSION tcn").await?;
     app.expect(&format!("group config set {OWN_GROUP} timezone=Asia/Tokyo"), 0, &[])?;
-    app.expect(&offline, 4, &["would change timezone from 'UTC' to 'Asia/Tokyo'"])?;
-    app.expect(&format!("{offline} --allow-other-settings"), 0, &[])?;
+    app.expect(&offline, 0, &[])?;
+    app.expect_sql("vinh", "SHOW timezone", "UTC").await?;
     drop(app);
     external.fleet.shutdown().await
 }

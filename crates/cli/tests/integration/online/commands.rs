@@ -23,7 +23,7 @@ async fn a_drain_moves_each_tenant_as_the_dry_run_predicted() -> Result<()> {
     bad_flags_are_refused(&app).context("flags")?;
     dry_runs(&app).await.context("dry runs")?;
     limits_prevent_an_offline_move(&app).await.context("limits")?;
-    other_settings_need_a_flag(&app).context("settings")?;
+    other_settings_need_no_flag(&app).context("settings")?;
     drain(&app).await.context("drain")?;
     drop(app);
     fleet.shutdown().await
@@ -100,20 +100,17 @@ async fn limits_prevent_an_offline_move(app: &Hospitals<'_>) -> Result<()> {
     expect_group(app, "vinh", SOURCE)
 }
 
-fn other_settings_need_a_flag(app: &Hospitals<'_>) -> Result<()> {
+fn other_settings_need_no_flag(app: &Hospitals<'_>) -> Result<()> {
+    app.expect("group config set vn-1 timezone=Asia/Ho_Chi_Minh", 0, &[])?;
     app.expect("group config set eu-1 default_text_search_config=pg_catalog.german", 0, &[])?;
-    let change = "hue: group eu-1 would change default_text_search_config";
-    app.expect("tenant move hue --to eu --dry-run", 0, &[change, "(needs --allow-other-settings)"])?;
-    app.expect("tenant move hue --to eu", 4, &[change, "CONSEQUENCES_NOT_ACCEPTED"])?;
-    for command in ["group drain vn-1 --to eu", "group upgrade vn-1 --to eu-1"] {
-        app.expect(command, 4, &["hue, vinh: group eu-1 would change", "--allow-other-settings"])?;
-    }
-    expect_group(app, "hue", SOURCE)
+    let shown = app.expect("tenant move hue --to eu --dry-run", 0, &[])?;
+    ensure!(!shown.contains("needs --allow-other-settings"), "{shown}");
+    Ok(())
 }
 
 async fn drain(app: &Hospitals<'_>) -> Result<()> {
     let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
-    let command = "group drain vn-1 --to eu --allow-other-settings --timeout 120s";
+    let command = "group drain vn-1 --to eu --timeout 120s";
     let report = app.admin.json(command, 8)?;
     let (online, stays) = (&report["tenants"][0], &report["tenants"][1]);
     ensure!(online["moved"] == true && online["online"] == true && online["paused_ms"].is_u64(), "{report}");
@@ -132,7 +129,13 @@ async fn drain(app: &Hospitals<'_>) -> Result<()> {
     for (slug, digest) in [("hue", hue), ("vinh", vinh)] {
         expect_group(app, slug, TARGET)?;
         app.expect_digest(slug, &digest).await?;
+        app.expect_sql(slug, "SHOW timezone", "Asia/Ho_Chi_Minh").await?;
+        app.expect_sql(slug, "SHOW default_text_search_config", "pg_catalog.simple").await?;
+        let shown = app.expect(&format!("tenant get {slug}"), 0, &["Asia/Ho_Chi_Minh"])?;
+        ensure!(!shown.contains("datestyle"), "a value that both groups have was set: {shown}");
     }
+    app.expect(&format!("op get {fallback} -o json"), 0, &["timezone = 'Asia/Ho_Chi_Minh'"])?;
+    app.expect("isolation scan hue", 0, &[])?;
     expect_no_leftovers(app, "hue").await
 }
 

@@ -1,5 +1,7 @@
 //! Refuses a change whose consequences the caller has not accepted, and lists them in a dry run.
 
+use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::consequence::{Consequence, Kind};
 use reeve_proto::v1;
 use tonic::Status;
@@ -38,6 +40,12 @@ impl AdmittedCall {
 }
 
 impl HandlerContext {
+    /// What a load may accept: the differences that the request's two fields name, and other settings.
+    pub(crate) fn load_accepts(&self, call: &AdmittedCall, differences: bool, rows: bool) -> Accept {
+        let can_store = self.state().cluster.version >= RELEASE_0_5;
+        Accept::new(differences, rows).with_other_settings(can_store && call.accepts(Kind::OtherSettings))
+    }
+
     /// Checks the consequences of a command that is about to be proposed. Run this before an approval is requested, so
     /// that the approver sees what the requester has accepted.
     pub(super) fn check_accepted(

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::mask::copy::{MakeCopy, SetExpiry};
-use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{Command, export, mask, restore};
 use reeve_domain::machine::operation;
 use reeve_domain::values::Slug;
@@ -44,7 +43,11 @@ impl MaskService for BackupHandler {
                 point,
                 slug,
                 identity,
-                accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+                accept_differences: self.ctx.load_accepts(
+                    &call,
+                    wire.accept_differences,
+                    wire.accept_row_differences,
+                ),
             },
             mask: Some(mask),
             lifetime_ms,

@@ -70,7 +70,11 @@ impl TenantService for TenantHandler {
                 follow: convert::online::follow_from_wire(&import)?,
                 rehearsal: import.rehearsal,
                 schema_version: import.schema_version,
-                accept_differences: Accept::new(import.accept_differences, import.accept_row_differences),
+                accept_differences: self.ctx.load_accepts(
+                    &call,
+                    import.accept_differences,
+                    import.accept_row_differences,
+                ),
             }))),
             None => Command::CreateTenant(order),
         };

@@ -102,6 +102,14 @@ async fn is_backed_up_and_restored(external: &External, app: &Channel<'_>, team:
     ensure!(masked == "masked", "{masked}");
     is_refused(&team.login(APP, &external.id("test")?), NO_CONNECT).await.context("the masked copy")?;
 
+    // The account may not set a custom setting, so a restore would lose one that was made after the adoption.
+    let alter = format!("ALTER ROLE {APP} IN DATABASE \"{DATABASE}\"");
+    external.provider.sql("postgres", &format!("{alter} SET app.org = 'a'")).await?;
+    let advice = ["GRANT SET ON PARAMETER app.org", "--allow-other-settings"];
+    app.expect("restore hue --backup latest --dry-run", 0, &advice)?;
+    app.expect("restore hue --backup latest --confirm hue", 8, &advice)?;
+    external.provider.sql("postgres", &format!("{alter} RESET app.org")).await?;
+
     write(app, "hue", "Binh").await?;
     for (command, names) in [("restore hue --backup latest", "An"), ("restore undo hue", "An Binh")] {
         app.expect(&format!("{command} --confirm hue"), 0, &[])?;

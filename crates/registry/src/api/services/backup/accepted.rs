@@ -16,7 +16,7 @@ const LISTED_BYTES_MAX: usize = 1_200;
 pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
     let mut report = convert::evacuation(state, group, from);
     for (shown, entry) in report.tenants.iter_mut().zip(&from.tenants) {
-        if !from.accept_differences.is_nothing()
+        if from.accept_differences.allows_definitions()
             && entry.progress == Progress::Done
             && let Some(id) = &entry.operation
         {

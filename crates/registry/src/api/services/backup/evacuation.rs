@@ -11,12 +11,13 @@ use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::consequences;
 use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
 use reeve_domain::relocation::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
+use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
 use reeve_proto::v1;
 use tonic::Status;
 
-use super::{accepted, intent, moves, undoable};
+use super::{accepted, intent, moves, profiles, undoable};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -66,7 +67,7 @@ pub(super) async fn recover(
     parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
     let tenants = find_tenants(&state, &wire.tenants)?;
     let order = Start {
-        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+        accept_differences: ctx.load_accepts(call, wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Recover(recovery),
         options: None,
@@ -205,6 +206,7 @@ async fn propose(
     intent: Intent,
     validate_only: bool,
 ) -> Result<Option<v1::Evacuation>, Status> {
+    let is_start = matches!(intent.command(), reeve_domain::Command::Backup(Command::Evacuate(_)));
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let outcome = ctx.propose_or_dry_run(call, permit, intent, validate_only);
     let state = outcome.await?.state;
@@ -213,5 +215,8 @@ async fn propose(
         false => evacuation::get(&state, group).cloned(),
     };
     let found = found.map_err(|refusal| convert::refusal(&refusal))?;
+    if validate_only && is_start {
+        profiles::review(ctx, call, &state, route::of_evacuation(&state, group, &found)).await?;
+    }
     Ok(Some(accepted::evacuation(&state, group, &found)))
 }

@@ -8,6 +8,7 @@ mod evacuation;
 pub(super) mod moves;
 mod new_store;
 mod overdue;
+mod profiles;
 mod reclaim;
 pub(super) mod stores;
 pub(super) mod undoable;
@@ -18,7 +19,6 @@ use std::collections::BTreeSet;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::audit;
 use reeve_domain::backup::mask::copy::MakeCopy;
-use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{older_schema, placement};
 use reeve_domain::backup::retention::{expire, remove, shortened};
 use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
@@ -30,6 +30,7 @@ use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
 use reeve_domain::relocation::{consequences, former_slugs, move_back};
+use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId};
 use reeve_proto::v1;
@@ -343,7 +344,11 @@ impl BackupService for BackupHandler {
             point,
             confirm,
             turn: scheduling,
-            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            accept_differences: self.ctx.load_accepts(
+                &call,
+                wire.accept_differences,
+                wire.accept_row_differences,
+            ),
             refuses_older_schema: !call.accepts(Kind::OlderSchema)
                 && self.ctx.state().cluster.version >= RELEASE_0_5,
         });
@@ -400,7 +405,11 @@ impl BackupService for BackupHandler {
             point,
             slug,
             identity: generate::identity(&self.ctx.node.authority)?,
-            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            accept_differences: self.ctx.load_accepts(
+                &call,
+                wire.accept_differences,
+                wire.accept_row_differences,
+            ),
         };
         let command = match lifetime_ms {
             None => Command::Clone(Box::new(clone)),
@@ -431,7 +440,11 @@ impl BackupService for BackupHandler {
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
             identity: generate::identity(&self.ctx.node.authority)?,
-            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            accept_differences: self.ctx.load_accepts(
+                &call,
+                wire.accept_differences,
+                wire.accept_row_differences,
+            ),
         }));
         let intent = self.checking_schema(&call, command, key).await?;
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
@@ -461,7 +474,11 @@ impl BackupService for BackupHandler {
             from,
             to,
             from_backup: wire.from_backup,
-            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            accept_differences: self.ctx.load_accepts(
+                &call,
+                wire.accept_differences,
+                wire.accept_row_differences,
+            ),
         });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RecoverTenantResponse { operation }))
@@ -504,7 +521,11 @@ impl BackupService for BackupHandler {
             operation: new_operation(),
             confirm,
             compare_only: wire.compare_only,
-            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+            accept_differences: self.ctx.load_accepts(
+                &call,
+                wire.accept_differences,
+                wire.accept_row_differences,
+            ),
         });
         let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
@@ -598,6 +619,10 @@ impl BackupHandler {
         let outcome = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let operation = self.ctx.find_operation(&outcome.state, &id).await?;
+        if let Some(operation) = operation.as_ref().filter(|_| validate_only) {
+            profiles::review(&self.ctx, call, &outcome.state, route::of_operation(&outcome.state, operation))
+                .await?;
+        }
         let liveness = self.ctx.liveness().await;
         Ok(operation.map(|operation| liveness.operation(&operation)))
     }

@@ -11,6 +11,7 @@ use reeve_domain::consequence::{Consequence, Kind};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::online::{self, Options, plan, switch};
 use reeve_domain::relocation::{consequences, move_tenant};
+use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
 use reeve_proto::error::{self, Reason};
@@ -18,7 +19,7 @@ use reeve_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{intent, new_operation, undoable};
+use super::{intent, new_operation, profiles, undoable};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
@@ -91,6 +92,10 @@ pub(super) async fn start(
         let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));
         let (id, _) = operation_of(&ctx.propose(call, permit, command).await?)?;
         response.plan_operation = id.to_string();
+    }
+    // This comes last, so that the plan is made meanwhile.
+    if wire.validate_only {
+        profiles::review(ctx, call, &outcome.state, route::of_operation(&outcome.state, &operation)).await?;
     }
     Ok(response)
 }

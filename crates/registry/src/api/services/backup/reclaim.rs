@@ -3,7 +3,6 @@
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::TenantId;
 use reeve_domain::backup::Command;
-use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::reclaim::{self, Reclaim};
 use reeve_domain::relocation::former_slugs;
 use reeve_domain::tenant::{ALLOWLIST_MAX, CLAIMS_MAX};
@@ -49,7 +48,7 @@ pub(super) async fn start(
     let command = Command::Reclaim(Box::new(Reclaim {
         create: generate::tenant_with_id(&ctx.node.authority, wanted, id)?,
         group,
-        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+        accept_differences: ctx.load_accepts(call, wire.accept_differences, wire.accept_row_differences),
     }));
     let operation = handler.start(call, permit, key, command, wire.validate_only).await?;
     Ok(v1::ReclaimTenantResponse { operation, former_slug })

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use reeve_database::conninfo::ConnInfo;
 use reeve_database::online::source::APPLICATION_NAME;
-use reeve_domain::relocation::server_settings::COMPARED;
+use reeve_domain::tenant::profile::meaning::COMPARED;
 use reeve_pki::server_ca;
 
 pub const INSTALL: &str =
@@ -14,12 +14,10 @@ pub const INSTALL: &str =
 /// The zone, and whether it is the importing role's own. Leaves out a zone that only this client sets.
 const TIME_ZONE: &str = "SELECT setting, source IN ('user', 'database user') FROM pg_catalog.pg_settings \
     WHERE name = 'TimeZone' AND source <> 'client' AND setting <> 'localtime'";
-/// The settings that something other than this client sets, as rows for [`ServerSetting`]. The caller appends a
-/// condition that selects the names. `template0` keeps the locale that `initdb` was run with.
-const SETTINGS: &str = "SELECT lower(name), source IN ('user', 'database user'), \
-    name ~ '^lc_' AND split_part(setting, '.', 1) IN \
-        (SELECT split_part(datctype::text, '.', 1) FROM pg_catalog.pg_database WHERE datname = 'template0'), \
-    setting FROM pg_catalog.pg_settings WHERE source NOT IN ('client', 'default') AND setting <> ''";
+/// The settings that this client does not set, as rows for [`ServerSetting`]. The caller appends a condition that selects
+/// the names.
+const SETTINGS: &str = "SELECT lower(name), source IN ('user', 'database user'), setting FROM pg_catalog.pg_settings \
+    WHERE source <> 'client' AND setting <> ''";
 /// The OID tells a recreated database from its namesake. The name tells apart the databases of servers that were cloned
 /// from one image, where the OIDs may coincide. The caller appends a condition that selects the database.
 pub(crate) const SOURCE_ID: &str = "SELECT pg_catalog.concat_ws('/', system_identifier, d.oid, datname) \
@@ -75,8 +73,6 @@ pub(crate) struct ServerSetting {
     pub name: String,
     pub value: String,
     pub is_of_role: bool,
-    /// The value is the locale that `initdb` gave the whole server.
-    pub is_initial_locale: bool,
 }
 
 /// Reads the settings that change what SQL means, other than the time zone. Empty if `psql` is missing or cannot log in.
@@ -85,11 +81,10 @@ pub(crate) fn settings(url: &str) -> Vec<ServerSetting> {
         COMPARED.into_iter().map(|(name, _)| name).filter(|name| *name != "timezone").collect();
     let rows = query(url, &format!("{SETTINGS} AND lower(name) IN ('{}')", names.join("', '")));
     let parse = |row: &str| {
-        let mut cells = row.splitn(4, '|');
+        let mut cells = row.splitn(3, '|');
         Some(ServerSetting {
             name: cells.next()?.to_owned(),
             is_of_role: cells.next()? == "t",
-            is_initial_locale: cells.next()? == "t",
             value: cells.next()?.replace(char::is_control, "?"),
         })
     };

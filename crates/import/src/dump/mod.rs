@@ -29,6 +29,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use reeve_database::profile::stored;
+use reeve_domain::tenant::profile::Profile;
 use reeve_schema::roles::RoleMap;
 
 use self::archive::Files;
@@ -51,6 +53,8 @@ pub struct Dump {
     time_zone: Option<(String, bool)>,
     /// A live source's other settings that change what SQL means.
     settings: Vec<crate::pg_dump::ServerSetting>,
+    /// What the new tenant's database gets. The archive takes it to the agent, so that the registry sees no secret.
+    pub profile: Option<Profile>,
     /// Identifies a live source, whichever address leads to it.
     pub source_id: Option<String>,
     /// Whether this import follows the source. It then restores the replica identities itself, at the switch.
@@ -127,6 +131,7 @@ impl Dump {
             history,
             time_zone: None,
             settings: Vec::new(),
+            profile: None,
             source_id: None,
             is_followed: false,
         }
@@ -167,6 +172,16 @@ impl Dump {
         if !self.is_followed {
             listed.extend(identities::restoring(&self.entries));
         }
+        listed.retain(|entry| entry.kind != stored::ENTRY_KIND);
+        let last_id = self.entries.iter().chain(&listed).map(|entry| entry.id).max().unwrap_or(0);
+        listed.extend(self.profile.as_ref().map(|profile| Entry {
+            id: last_id.saturating_add(1),
+            kind: stored::ENTRY_KIND.to_owned(),
+            name: stored::ENTRY_NAME.to_owned(),
+            section: toc::PRE_DATA,
+            definition: stored::for_upload(profile),
+            ..Entry::default()
+        }));
         toc::write(out, &listed)?;
         let mut writer = Writer::new(out);
         writer.only = only;

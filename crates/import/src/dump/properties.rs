@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use reeve_database::online::source;
-use reeve_domain::relocation::server_settings;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
-use reeve_domain::tenant::locale;
+use reeve_domain::tenant::profile::{Locale, Profile, Setting, meaning};
 use reeve_schema::lexer::Class;
 
 use super::Dump;
@@ -19,13 +18,19 @@ const NAMED_MAX: usize = 5;
 /// The locale and settings for the new tenant's database, and warnings about anything that the import does not keep.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Properties {
+    /// For the registry: the ICU locale that is nearest to the profile's.
     pub locale: Option<String>,
+    /// For the registry. They take precedence over the profile's.
     pub settings: DatabaseSettings,
+    /// For the agent: the exact locale, and the other settings.
+    pub profile: Profile,
     pub warnings: Vec<String>,
     /// The source's sessions may have had another time zone than the tenant gets, and the user has chosen none.
     pub is_time_zone_unknown: bool,
-    /// The source's settings that change what SQL means and that a tenant cannot have, as `name = 'value'`.
+    /// The settings that change what SQL means for single roles, and that the tenant does not get.
     pub lost_settings: Vec<String>,
+    /// The settings other than the time zone that change what SQL means, and that the dump sets for single roles.
+    role_settings: Vec<Setting>,
     /// The time zones that the dump sets for single roles.
     role_zones: Vec<String>,
 }
@@ -64,11 +69,14 @@ impl Properties {
             }
         }
         for (name, value) in settings {
+            found.profile.settings.retain(|one| !one.name.eq_ignore_ascii_case(name));
+            found.role_settings.retain(|one| !one.name.eq_ignore_ascii_case(name));
             match value.as_str() {
                 "" => found.settings.remove(&name.to_ascii_lowercase()),
                 value => found.settings.insert(name.to_ascii_lowercase(), value.to_owned()),
             };
         }
+        found.lost_settings = found.role_settings.iter().filter_map(|one| found.lost(one)).collect();
         let zone = found.settings.get("timezone");
         found.is_time_zone_unknown =
             !is_zone_given && zone.is_none_or(|zone| found.role_zones.iter().any(|own| own != zone));
@@ -87,50 +95,54 @@ impl Properties {
         found
     }
 
-    /// Keeps a setting of the source's server. Even Reeve's default is kept, because the tenant's group is not chosen
-    /// yet, and may have another value.
+    /// Keeps a setting of the source's server. The agent sets Reeve's default only if the tenant's group has another value.
     fn keep(&mut self, setting: &ServerSetting) {
-        let ServerSetting { name, value, .. } = setting;
-        if database_settings::check(name, value).is_ok() {
-            let kept = self.settings.entry(name.clone()).or_insert_with(|| value.clone()).clone();
-            if setting.is_of_role {
-                self.warn(&format!(
-                    "the importing role has its own {name}, {value}, and the tenant gets {kept}; to choose \
-                     another, pass --database-setting {name}=VALUE"
-                ));
-            }
-        } else if !server_settings::is_default(name, value) {
-            match setting.is_initial_locale {
-                true => self.warn(&format!("{name} = '{value}' is not kept; the tenant gets its group's")),
-                false => self.lost_settings.push(format!("{name} = '{value}'")),
-            }
+        let ServerSetting { name, value, is_of_role } = setting;
+        let own = self.settings.get(name).map(String::as_str).or(self.profile.own(name)).map(str::to_owned);
+        if *is_of_role {
+            self.warn(&format!(
+                "the importing role has its own {name}, {value}, and the tenant gets {}; to choose another, pass \
+                 --database-setting {name}=VALUE",
+                own.as_ref().unwrap_or(value)
+            ));
         }
+        let kept = match is_for_registry(name, value) && !meaning::is_default(name, value) {
+            true => &mut self.settings,
+            false => &mut self.profile.inherited,
+        };
+        kept.extend(own.is_none().then(|| (name.clone(), value.clone())));
+    }
+
+    /// Describes a role's setting, unless the whole tenant gets that value.
+    fn lost(&self, Setting { role, name, value, .. }: &Setting) -> Option<String> {
+        let kept = self.settings.get(name).map(String::as_str).or(self.profile.own(name));
+        let kept = kept.or(self.profile.inherited.get(name).map(String::as_str));
+        let text = format!("role {} has {name} = '{value}'", role.as_deref()?);
+        kept.is_none_or(|kept| !meaning::is_same(name, kept, value))
+            .then(|| text.replace(char::is_control, "?"))
     }
 
     fn read_locale(&mut self, create: &Words<'_>) {
         let option = |name: &str| create.after(&format!("{name} =")).map(|at| create.value(at));
-        let is_icu = option("locale_provider").is_some_and(|provider| provider == "icu");
-        let names = ["icu_locale", "builtin_locale", "lc_collate", "locale"];
-        let Some(name) = names.into_iter().find_map(option) else {
+        let (provider, name) = match option("locale_provider").as_deref() {
+            Some("icu") => ('i', option("icu_locale").or_else(|| option("locale"))),
+            Some("builtin") => ('b', option("builtin_locale").or_else(|| option("locale"))),
+            _ => ('c', None),
+        };
+        let is_converted = option("encoding").is_some_and(|encoding| encoding != "UTF8");
+        let of_libc = |part: &str| {
+            let found = option(part).or_else(|| option("locale"))?;
+            Some(if is_converted { in_utf8(found) } else { found })
+        };
+        let Some(collate) = of_libc("lc_collate").or_else(|| name.as_ref().map(|_| "C.UTF-8".to_owned()))
+        else {
             return self
                 .warn("the dump does not record its locale, so text will sort by code point; pass --locale");
         };
-        if is_by_code_point(&name) {
-            return;
-        }
-        // libc's locale names may end in an encoding or in @euro. Strip that suffix.
-        let bare = name.split('.').next().unwrap_or_default().trim_end_matches("@euro");
-        self.locale = locale::parse(bare).ok();
-        match self.locale.clone() {
-            None => self.warn(&format!(
-                "the locale {name} is not kept, so text will sort by code point; choose one with --locale"
-            )),
-            Some(tag) if !is_icu => self.warn(&format!(
-                "the locale {name} becomes ICU's {tag}, which may sort punctuation and spaces differently"
-            )),
-            Some(_) if option("icu_rules").is_some() => self.warn("the locale's own ICU rules are not kept"),
-            Some(_) => {}
-        }
+        let ctype = of_libc("lc_ctype").unwrap_or_else(|| collate.clone());
+        let locale = Locale { provider, name, icu_rules: option("icu_rules"), collate, ctype };
+        self.locale = locale.nearest();
+        self.profile.locale = Some(locale);
     }
 
     /// Reads `ALTER DATABASE name SET setting TO 'value', ...`, or the equivalent `ALTER ROLE ... IN DATABASE`
@@ -144,31 +156,37 @@ impl Properties {
         let Some(at) = words.after("set") else {
             return;
         };
-        let name = match words.name(at) {
-            (Some(prefix), name) => format!("{prefix}.{name}"),
-            (None, name) => name,
+        let (name, value_at) = match words.name(at) {
+            (Some(prefix), name) => (format!("{prefix}.{name}"), at + 4),
+            (None, name) => (name, at + 2),
         };
-        if words.starts("alter role") {
-            let role = words.value(2);
-            if name.eq_ignore_ascii_case("timezone") {
-                let zone = words.value(at + 2);
-                self.role_zones.push(zone.clone());
-                return self.warn(&format!(
-                    "role {role} has the time zone {zone}, but all of a tenant's roles share one; choose it with \
-                     --database-setting timezone=ZONE"
-                ));
-            }
-            return self.warn(&format!("the setting {name} of role {role} is not kept"));
-        }
-        let values = words.0.iter().skip(at + 2).filter(|token| token.class != Class::Symbol);
+        let name = name.to_ascii_lowercase();
+        let values = words.0.iter().skip(value_at).filter(|token| token.class != Class::Symbol);
         let values = values.map(|token| match (name.as_str(), token.value()) {
-            ("search_path", schema) if !is_plain_name(&schema) => quoted(&schema),
+            ("search_path" | "temp_tablespaces", item) if !is_plain_name(&item) => quoted(&item),
             (_, value) => value,
         });
         let value = values.collect::<Vec<_>>().join(", ");
-        match database_settings::check(&name, &value) {
-            Ok(name) => drop(self.settings.insert(name, value)),
-            Err(_) => self.warn(&format!("the database setting {name} is not kept")),
+        if words.starts("alter role") {
+            let role = words.value(2);
+            if name == "timezone" {
+                self.warn(&format!(
+                    "role {role} has the time zone {value}, but all of a tenant's roles share one; choose it with \
+                     --database-setting timezone=ZONE"
+                ));
+                self.role_zones.push(value);
+            } else if meaning::is_compared(&name) {
+                self.role_settings.push(Setting { role: Some(role), ..Setting::of_database(&name, &value) });
+            } else {
+                self.warn(&format!("the setting {name} of role {role} is not kept"));
+            }
+        } else if is_for_registry(&name, &value) {
+            self.settings.insert(name, value);
+        } else if name == "default_transaction_read_only" {
+            // An operator, or an import, stops a source's writes with it.
+            self.warn(&format!("the database setting {name} is not kept"));
+        } else {
+            self.profile.settings.push(Setting::of_database(&name, &value));
         }
     }
 
@@ -209,6 +227,19 @@ impl Properties {
 
     fn warn(&mut self, warning: &str) {
         self.warnings.push(warning.replace(char::is_control, "?"));
+    }
+}
+
+/// Whether the setting can be the tenant's before its server is known. A server may lack a locale.
+fn is_for_registry(name: &str, value: &str) -> bool {
+    database_settings::check(name, value).is_ok() && !name.starts_with("lc_")
+}
+
+/// The locale of libc that is like this one, for text in UTF-8. A name may end in an encoding or in `@euro`.
+fn in_utf8(locale: String) -> String {
+    match locale.split(['.', '@']).next() {
+        Some("C" | "POSIX") | None => locale,
+        Some(bare) => format!("{bare}.UTF-8"),
     }
 }
 

@@ -315,25 +315,60 @@ fn only_a_default_that_stores_the_local_time_depends_on_the_time_zone() {
 }
 
 #[test]
-fn a_servers_setting_is_kept_or_reported_as_lost() {
+fn a_servers_setting_is_kept() {
     let settings = [
-        ("datestyle", "ISO, DMY", false),
-        ("intervalstyle", "iso_8601", false),
-        ("lc_monetary", "ja_JP.UTF-8", false),
-        ("lc_numeric", "C.UTF-8", false),
-        ("lc_time", "en_US.UTF-8", true),
+        ("datestyle", "ISO, DMY"),
+        ("intervalstyle", "iso_8601"),
+        ("lc_monetary", "ja_JP.UTF-8"),
+        ("bytea_output", "hex"),
     ];
-    let settings = settings.map(|(name, value, is_initial_locale)| crate::pg_dump::ServerSetting {
+    let settings = settings.map(|(name, value)| crate::pg_dump::ServerSetting {
         name: name.to_owned(),
         value: value.to_owned(),
         is_of_role: false,
-        is_initial_locale,
     });
     let dump = Dump { settings: settings.to_vec(), ..Dump::of_path(&fixture("9.6.sql"), None).unwrap() };
     let found = Properties::of(&dump, None, &[("IntervalStyle".to_owned(), "postgres".to_owned())]);
-    assert_eq!(found.settings["datestyle"], "ISO, DMY");
-    assert_eq!(found.settings["intervalstyle"], "postgres");
-    assert_eq!(found.lost_settings, ["lc_monetary = 'ja_JP.UTF-8'"]);
+    assert_eq!(format!("{:?}", found.settings), r#"{"datestyle": "ISO, DMY", "intervalstyle": "postgres"}"#);
+    assert_eq!(
+        format!("{:?}", found.profile.inherited),
+        r#"{"bytea_output": "hex", "lc_monetary": "ja_JP.UTF-8"}"#
+    );
+}
+
+#[test]
+fn a_roles_setting_that_changes_what_sql_means_is_lost_unless_the_tenant_gets_it() {
+    let of_role = "ALTER ROLE app IN DATABASE a SET search_path TO 'x';";
+    for (sql, given, is_lost) in [
+        ("", None, true),
+        ("ALTER DATABASE a SET search_path TO 'y';", None, true),
+        ("ALTER DATABASE a SET search_path TO 'x';", None, false),
+        ("", Some("x, public"), false),
+    ] {
+        let dump = open(format!("{sql} {of_role} CREATE TABLE t ();"), None).unwrap();
+        let given = Vec::from_iter(given.map(|path| ("search_path".to_owned(), path.to_owned())));
+        let expected = Vec::from_iter(is_lost.then_some("role app has search_path = 'x'"));
+        assert_eq!(Properties::of(&dump, None, &given).lost_settings, expected, "{sql}");
+    }
+}
+
+#[test]
+fn the_exact_locale_goes_to_the_agent() {
+    for (options, exact, nearest) in [
+        ("LOCALE = 'C'", "C (libc)", None),
+        ("ENCODING = 'UTF8' LOCALE = 'en_US.utf8'", "en_US.utf8 (libc)", Some("en-US")),
+        ("ENCODING = 'LATIN9' LC_COLLATE = 'de_DE@euro'", "de_DE.UTF-8 (libc)", Some("de-DE")),
+        ("LOCALE_PROVIDER = icu LOCALE = 'C' ICU_LOCALE = 'vi-VN-u-kn'", "vi-VN-u-kn (ICU)", Some("vi-VN")),
+        ("LOCALE_PROVIDER = builtin LOCALE = 'C' BUILTIN_LOCALE = 'C.UTF-8'", "C.UTF-8 (builtin)", None),
+    ] {
+        let mut dump = open(format!("CREATE DATABASE a {options}; CREATE TABLE t ();"), None).unwrap();
+        let found = Properties::of(&dump, None, &[]);
+        assert_eq!(found.profile.locale.as_ref().unwrap().to_string(), exact);
+        assert_eq!(found.locale.as_deref(), nearest, "{options}");
+        let entry = reeve_database::profile::stored::for_upload(&found.profile);
+        dump.profile = Some(found.profile);
+        assert!(contains(&written(Ok(dump)).unwrap(), entry.as_bytes()), "{options}");
+    }
 }
 
 #[test]
@@ -353,12 +388,12 @@ fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
         assert_eq!(found.locale.as_deref(), Some("vi-VN"));
         let settings = format!("{:?}", found.settings);
         assert_eq!(settings, r#"{"search_path": "\"$user\", desk, public", "timezone": "Asia/Ho_Chi_Minh"}"#);
-        assert_eq!(found.warnings.len(), 2, "{:?}", found.warnings);
-        assert_eq!(found.warnings[0], "the database setting app.secret is not kept");
+        assert_eq!(found.warnings.len(), 1, "{:?}", found.warnings);
+        assert_eq!(found.profile.own("app.secret"), Some("hunter2"));
 
-        let given =
-            [("TimeZone", ""), ("search_path", "desk")].map(|(name, value)| (name.into(), value.into()));
-        let found = Properties::of(&dump, Some("C"), &given);
+        let given = [("TimeZone", ""), ("search_path", "desk"), ("app.secret", "")];
+        let found = Properties::of(&dump, Some("C"), &given.map(|(name, value)| (name.into(), value.into())));
+        assert_eq!(found.profile, Default::default());
         assert_eq!((found.locale, found.settings.into_values().collect()), (None, vec!["desk".to_owned()]));
     }
     for (sql, locale, warning) in [
@@ -366,17 +401,10 @@ fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
         ("", None, "pg_dump --create"),
         ("CREATE DATABASE a;", None, "pass --locale"),
         ("CREATE DATABASE a LOCALE = 'C.UTF-8';", None, "time zone"),
-        ("CREATE DATABASE a LC_COLLATE = 'de_DE@euro';", Some("de-DE"), "becomes ICU's de-DE"),
-        ("CREATE DATABASE a LOCALE = 'English_United States.1252';", None, "is not kept"),
-        ("CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de-u-co-phonebk';", None, "is not kept"),
-        (
-            "CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de' ICU_RULES = '&a<b';",
-            Some("de"),
-            "rules",
-        ),
+        ("CREATE DATABASE a LC_COLLATE = 'de_DE@euro';", Some("de-DE"), "time zone"),
         ("ALTER DATABASE a CONNECTION LIMIT = 5;", None, "--connections"),
-        ("ALTER DATABASE a SET temp_file_limit TO '-1';", None, "temp_file_limit is not kept"),
-        ("ALTER ROLE app IN DATABASE a SET search_path TO 'x';", None, "search_path of role app"),
+        ("ALTER DATABASE a SET default_transaction_read_only TO 'on';", None, "read_only is not kept"),
+        ("ALTER ROLE app IN DATABASE a SET work_mem TO '1GB';", None, "work_mem of role app"),
         ("CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;", None, "will not find these schemas"),
         ("CREATE PUBLICATION p;", None, "publications (public.p)"),
         ("SET default_tablespace = fast;", None, "tablespaces (public.t)"),

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read, Write};
 
+use reeve_database::profile::stored;
 use reeve_schema::pg_dump::{self, CUSTOM_FORMAT, Compression, Header, NO_DATA};
 pub(super) use reeve_schema::pg_dump::{DATA, POST_DATA, PRE_DATA};
 
@@ -45,6 +46,7 @@ impl Entry {
     /// Planner statistics are omitted too, because loading them needs a newer PostgreSQL.
     fn is_sent(&self) -> bool {
         match self.kind.as_str() {
+            "DATABASE" if self.name == stored::ENTRY_NAME => true,
             "DATABASE" | "DATABASE PROPERTIES" | "SECURITY LABEL" => false,
             "ACL" => !self.definition.contains(" ON LARGE OBJECT "),
             "STATISTICS DATA" | "EXTENDED STATISTICS DATA" => false,

@@ -53,6 +53,7 @@ async fn an_imported_database_is_unchanged_by_moves_and_restores() -> Result<()>
         if !command.starts_with("tenant delete") {
             expect(&app, "live", CONTENTS, EXPECTED).await.context(command)?;
             expect(&app, "live", PROPERTIES, "2|Đá|1").await.context(command)?;
+            expect(&app, "live", "SELECT current_setting('app.secret')", "hunter2").await.context(command)?;
             expect(&app, "live", "SELECT lo_unlink(lo_creat(-1))::text", "1").await?;
         }
     }
@@ -107,7 +108,7 @@ async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {
     let (host, port) = (source.socket_dir().display(), source.port());
     let url = format!("postgresql:///app?host={host}&port={port}&user=ctl_agent");
 
-    let kept = ["locale: vi-VN", "timezone = Asia/Ho_Chi_Minh", "app.secret is not kept"];
+    let kept = ["locale: vi-VN", "timezone = Asia/Ho_Chi_Minh", "database setting: app.secret"];
     app.expect(&format!("{} --dry-run", import("live", &url)), 0, &kept)?;
     let unknown_zone = format!("{} --database-setting timezone=Mars/Olympus", import("live", &url));
     app.expect(&unknown_zone, 8, &["DATABASE_SETTING"])?;
@@ -122,6 +123,11 @@ async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {
         expect(app, slug, CONTENTS, EXPECTED).await?;
     }
     expect(app, "new", PROPERTIES, "2|Đá|1").await?;
+    let privileged = app.file("privileged.sql");
+    fs::write(&privileged, "ALTER DATABASE a SET temp_file_limit TO '-1';\nCREATE TABLE public.t ();\n")?;
+    let command = import("privileged", &privileged);
+    app.expect(&command, 8, &["OTHER_SETTINGS", "temp_file_limit"])?;
+    app.expect(&format!("{command} --allow-other-settings"), 0, &["temp_file_limit would be lost"])?;
     source.ask("postgres", "DROP DATABASE app WITH (FORCE)").await.map(drop)
 }
 

@@ -244,17 +244,22 @@ impl Import {
             Dump::open(&from, snapshot.as_deref(), encoding, &table)
                 .map_err(|error| cannot_open(error, &from))
         };
-        let dump = on_thread(open).await.map_err(|failure| self.refused(failure))?;
+        let mut dump = on_thread(open).await.map_err(|failure| self.refused(failure))?;
 
         if let Some(id) = &dump.source_id {
             self.create.add_label(SOURCE_ID, id.clone());
         }
         let properties = Properties::of(&dump, self.create.locale.as_deref(), &self.database_setting);
-        if let Some(locale) = &properties.locale {
-            session.say(&format!("locale: {locale}"));
+        let exact = properties.profile.locale.as_ref().filter(|locale| !locale.is_plain());
+        if let Some(locale) = exact.map(ToString::to_string).or_else(|| properties.locale.clone()) {
+            session.say(&format!("locale: {}", locale.escape_debug()));
         }
         for (name, value) in &properties.settings {
             session.say(&format!("database setting: {name} = {value}"));
+        }
+        // The value of a custom setting may be a secret.
+        for setting in &properties.profile.settings {
+            session.say(&format!("database setting: {}", setting.name.escape_debug()));
         }
         for warning in &properties.warnings {
             session.complain(&format!("warning: {warning}"));
@@ -273,7 +278,7 @@ impl Import {
         }
         if !properties.lost_settings.is_empty() {
             let found = Kind::OtherSettings.because(format!(
-                "the source has {}, but {} would get its group's values",
+                "in the source, {}, but all roles of {} share one value; choose it with --database-setting",
                 properties.lost_settings.join(", "),
                 self.create.slug
             ));
@@ -286,7 +291,6 @@ impl Import {
                 .await
                 .map_err(|failure| self.refused(failure))?;
         }
-        self.create.locale = properties.locale;
         let order = v1::Import {
             schema_version: self.create.version(session).await?,
             accept_differences: self.differences.accepts_any(),
@@ -295,6 +299,9 @@ impl Import {
             rehearsal: self.rehearse,
             ..self.following.order()
         };
+        // This comes after the last wait, because a repeated call would take the locale for the user's choice.
+        self.create.locale = properties.locale;
+        dump.profile = Some(properties.profile);
         Ok((dump, order))
     }
 

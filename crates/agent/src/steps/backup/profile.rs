@@ -9,7 +9,7 @@ use reeve_database::profile::{self, stored};
 use reeve_database::{Error, adoption, roles};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
-use reeve_domain::tenant::profile::{OTHER_SETTINGS, Profile, meaning};
+use reeve_domain::tenant::profile::{NEEDS_FLAG, OTHER_SETTINGS, Profile, meaning};
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::{LoadDatabase, ProfileOrder};
 use reeve_storage::backup::Manifest;
@@ -76,8 +76,8 @@ pub(super) async fn choose(
             format!("{}. To accept that, start again with --allow-other-settings", obstacles.join(". "));
         return Err(Error::permanent(OTHER_SETTINGS, why));
     }
-    let advice = if order.is_trial { " (a real load needs --allow-other-settings for this)" } else { "" };
-    warnings.extend(obstacles.iter().map(|one| format!("{one}{advice}")));
+    let prefix = if order.is_trial { NEEDS_FLAG } else { "" };
+    warnings.extend(obstacles.iter().map(|one| format!("{prefix}{one}")));
     Ok(Wanted { while_loading: profile.for_load(money_format.as_deref()), profile, warnings })
 }
 

@@ -126,6 +126,11 @@ async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {
     let privileged = app.file("privileged.sql");
     fs::write(&privileged, "ALTER DATABASE a SET temp_file_limit TO '-1';\nCREATE TABLE public.t ();\n")?;
     let command = import("privileged", &privileged);
+    app.expect(
+        &format!("{command} --dry-run"),
+        0,
+        &["temp_file_limit would be lost", "--allow-other-settings"],
+    )?;
     app.expect(&command, 8, &["OTHER_SETTINGS", "temp_file_limit"])?;
     app.expect(&format!("{command} --allow-other-settings"), 0, &["temp_file_limit would be lost"])?;
     source.ask("postgres", "DROP DATABASE app WITH (FORCE)").await.map(drop)

@@ -19,6 +19,8 @@ use crate::tenant::locale;
 pub const CAPABILITY: &str = "profiles";
 /// The error reason of a load whose server cannot take a part of the profile.
 pub const OTHER_SETTINGS: &str = "OTHER_SETTINGS";
+/// Begins each warning in which a trial or a drill names an obstacle. The CLI relies on this text.
+pub const NEEDS_FLAG: &str = "a real load needs --allow-other-settings: ";
 
 const MONEY: &str = "lc_monetary";
 

@@ -20,6 +20,8 @@ use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::consequence::{Kind, some_names};
+use reeve_domain::machine::frozen_text::WARNING;
+use reeve_domain::tenant::profile::NEEDS_FLAG;
 use reeve_import::dump::{Dump, Encoding, OpenError, Properties};
 use reeve_import::follow::Address;
 use reeve_import::pg_dump;
@@ -388,6 +390,11 @@ async fn try_without_rows(
             let write = move |out: &mut dyn Write| out.write_all(&archive).and_then(|()| out.flush());
             transfer::run(session, &id, async |agent| send(write, session, agent).await).await?;
             trial::verdict(session, &id).await?;
+            let ended = wait::quietly(session, &id).await?;
+            let lines = ended.steps.iter().flat_map(|step| &step.proof);
+            let obstacles = lines.filter_map(|line| line.strip_prefix(WARNING)?.strip_prefix(NEEDS_FLAG));
+            let found: Vec<_> = obstacles.map(|why| Kind::OtherSettings.because(why)).collect();
+            session.check_consequences(&found, true)?;
             session.say("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
         }
         Err(why) => session

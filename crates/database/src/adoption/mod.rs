@@ -46,7 +46,7 @@ pub use self::gains::check_files;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
-pub use self::restore::{create_options, prepare_swap};
+pub use self::restore::{prepare_swap, recorded_profile};
 pub use self::review::{Request, Review, review};
 pub use self::session_counts::{SessionCounts, session_counts};
 pub use self::survey::databases;

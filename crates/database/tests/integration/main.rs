@@ -41,6 +41,7 @@ mod migrations;
 mod move_source;
 mod old_logins;
 mod partitions;
+mod profile;
 mod provision;
 mod records;
 mod sequences;

@@ -23,7 +23,8 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::Tenant;
+use crate::tenant::database_settings::DatabaseSettings;
+use crate::tenant::{Tenant, profile};
 use crate::values::Name;
 
 /// The command that starts a move back. It can also start a comparison that only lists the data that would be lost.
@@ -63,6 +64,9 @@ pub struct MoveBack {
     /// See [`Start::refuses_reused_ids`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refuses_reused_ids: bool,
+    /// See [`crate::backup::restore::Loaded::settings`]. They become the tenant's at the switch.
+    #[serde(default, skip_serializing_if = "DatabaseSettings::is_empty")]
+    pub settings: DatabaseSettings,
 }
 
 /// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
@@ -94,6 +98,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         accept_differences: order.accept_differences,
         sequences: Vec::new(),
         refuses_reused_ids: order.refuses_reused_ids,
+        settings: DatabaseSettings::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);
@@ -178,6 +183,7 @@ impl Workflow for MoveBack {
     ) -> Result<(), Refusal> {
         match result {
             Some(StepResult::SequencesRead(sequences)) => self.sequences = sequences,
+            Some(StepResult::DatabaseLoaded(loaded)) => self.settings = loaded.settings,
             // Only this step lies between the freeze and the swap. An ended operation must not keep the long list.
             _ if operation.is_running(Goal::CompareBackup) => {}
             _ => self.sequences.clear(),
@@ -205,6 +211,7 @@ impl Workflow for MoveBack {
             // writes that this operation has just discarded.
             catalog.replaced = Some(at);
         });
+        profile::arrival::record(state, tenant, &self.settings);
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;
         state.set_placement(tenant, at, &self.to)
     }

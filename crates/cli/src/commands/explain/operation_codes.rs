@@ -282,6 +282,13 @@ pub(super) const CODES: &[Row] = &[
          application uses them.",
     ),
     (
+        "OTHER_SETTINGS",
+        "The server cannot take the tenant's locale, or one of its settings. In an online move, a server's settings may \
+         also have changed since the copy was made. No database was replaced.",
+        "Do what the message says, such as installing the locale, and repeat the command. To go on without, add \
+         `--allow-other-settings`.",
+    ),
+    (
         "SWAP_FAILED",
         "The database that should replace the tenant's database is gone or incomplete on this server. Nothing was \
          renamed.",

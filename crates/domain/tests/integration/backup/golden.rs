@@ -352,6 +352,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         confirm: confirm(),
         turn: Default::default(),
         refuses_reused_ids: true,
+        drop_slots: false,
     };
     let back = move_back::Start {
         tenant: tenant(),
@@ -360,10 +361,19 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         compare_only: false,
         accept_differences: Accept::Nothing,
         refuses_reused_ids: true,
+        drop_slots: false,
     };
     commands.push(("Backup.Restore.refuses_reused_ids", Command::Backup(Backup::Restore(restore))));
     commands.push(("Backup.UndoRestore.refuses_reused_ids", Command::Backup(Backup::UndoRestore(undo))));
     commands.push(("Backup.MoveBack.refuses_reused_ids", Command::Backup(Backup::MoveBack(back))));
+    for (file, accept_differences) in [
+        ("Backup.Restore.OtherSettings", Accept::OtherSettings),
+        ("Backup.Restore.DefinitionsAndOtherSettings", Accept::DefinitionsAndOtherSettings),
+        ("Backup.Restore.EverythingAndOtherSettings", Accept::EverythingAndOtherSettings),
+    ] {
+        let order = Replace { accept_differences, ..only_definitions.clone() };
+        commands.push((file, Command::Backup(Backup::Restore(order))));
+    }
     commands.push(("Backup.Restore.Definitions", Command::Backup(Backup::Restore(only_definitions))));
     commands.extend(online::grown_commands());
     commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));
@@ -391,6 +401,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let Command::ReportStep(mut replaced) = loaded.clone() else {
         unreachable!();
     };
+    let mut with_settings = replaced.clone();
+    if let Some(StepResult::DatabaseLoaded(loaded)) = &mut with_settings.result {
+        loaded.settings.insert("timezone".to_owned(), "Asia/Tokyo".to_owned());
+    }
+    commands.push(("ReportStep.DatabaseLoaded.settings", Command::ReportStep(with_settings)));
     let mut listed = replaced.clone();
     listed.result = Some(StepResult::ArchiveListed(Listed {
         empty: Default::default(),

@@ -9,6 +9,7 @@ pub mod lineage;
 pub mod locale;
 mod location_history;
 pub mod maintenance;
+mod profile;
 pub mod rotation;
 pub mod slots;
 mod sources;

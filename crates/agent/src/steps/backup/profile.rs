@@ -57,7 +57,7 @@ pub(super) async fn choose(
         Some(manifest) if order.is_arrival => {
             of_arrival(context, load, &order, manifest, recorded, &mut obstacles).await?
         }
-        Some(_) => in_place(context, recorded).await?,
+        Some(_) => in_place(context, recorded, &mut obstacles).await?,
     };
     profile.inherited.retain(|name, _| meaning::is_compared(name));
     let mut warnings = Vec::new();
@@ -71,6 +71,8 @@ pub(super) async fn choose(
     }
     let profile = with_registered(context, profile);
     obstacles.extend(profile::obstacles(server, &tenant.id, &profile).await?);
+    obstacles.sort();
+    obstacles.dedup();
     if order.refuses_obstacles && !obstacles.is_empty() {
         let why =
             format!("{}. To accept that, start again with --allow-other-settings", obstacles.join(". "));
@@ -134,13 +136,19 @@ async fn of_original(context: &Context<'_>, load: &LoadDatabase) -> Result<Optio
 }
 
 /// For a database that replaces the tenant's where it is. It goes on following its group, so nothing is inherited.
-async fn in_place(context: &Context<'_>, recorded: Option<Profile>) -> Result<Profile, Error> {
+async fn in_place(
+    context: &Context<'_>,
+    recorded: Option<Profile>,
+    obstacles: &mut Vec<String>,
+) -> Result<Profile, Error> {
     let tenant = &context.tenant.id;
     let Some(mut profile) = live(context, tenant).await? else {
         let of_adoption = adoption::recorded_profile(context.hosting.server(), tenant).await?;
         let profile = recorded.or(of_adoption).unwrap_or_default();
         return Ok(Profile { inherited: DatabaseSettings::new(), ..profile });
     };
+    // Ask now, because the backup lacks a publication that was created since.
+    obstacles.extend(profile::obstacles(context.hosting.server(), tenant, &profile).await?);
     match recorded {
         Some(recorded) if profile.extras.origin.is_none() => profile.extras = recorded.extras,
         // The swap merges the live publications into these, which also cover the tables that were dropped since.

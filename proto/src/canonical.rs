@@ -31,7 +31,7 @@ pub trait CanonicalRequest: Message + Clone {
 
 include!(concat!(env!("OUT_DIR"), "/canonical.rs"));
 
-/// Implemented by hand, because this request's etag and labels are inside its `tenant` field.
+/// Implemented by hand, because this request's etag and maps are inside its `tenant` field.
 impl CanonicalRequest for v1::UpdateTenantRequest {
     fn request_id(&self) -> &str {
         &self.request_id
@@ -46,7 +46,11 @@ impl CanonicalRequest for v1::UpdateTenantRequest {
     }
 
     fn take_unordered(&mut self) -> BTreeMap<String, String> {
-        let labels = self.tenant.as_mut().map(|tenant| std::mem::take(&mut tenant.labels));
-        labels.unwrap_or_default().into_iter().collect()
+        let Some(tenant) = &mut self.tenant else {
+            return BTreeMap::new();
+        };
+        // No label's name begins with a line break.
+        let settings = tenant.database_settings.drain().map(|(name, value)| (format!("\n{name}"), value));
+        tenant.labels.drain().chain(settings).collect()
     }
 }

@@ -37,6 +37,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::Adopt => v1::operation::Kind::Adopt,
         Kind::Seal => v1::operation::Kind::Seal,
         Kind::Release => v1::operation::Kind::Release,
+        Kind::Configure => v1::operation::Kind::Configure,
     };
     let backup = from.backups().first().filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
     let data_time = match from.task.as_deref() {

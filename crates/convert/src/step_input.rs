@@ -124,6 +124,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             schema_version: task.schema_version,
         }),
         (Task::Seal(task), Goal::SealDatabase) => Input::SealDatabase(v1::SealDatabase { force: task.force }),
+        (Task::Configure(task), _) => Input::ChangeSettings(change_settings(state, operation, task)?),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
         (Task::TrialLoad(trial), Goal::LoadDatabase) => {
@@ -144,6 +145,21 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
     })
+}
+
+/// A setting that the tenant gives up gets its channel's value, if the channel has one.
+fn change_settings(
+    state: &State,
+    operation: &Operation,
+    task: &reeve_domain::tenant::configure::Configure,
+) -> Option<v1::ChangeSettings> {
+    let channel = state.schemas.get(&state.tenants.get(&operation.tenant)?.schema.channel);
+    let of_channel = channel.map(|channel| crate::agent::channel_settings(channel)).unwrap_or_default();
+    let changes = task.changes.iter().map(|(name, value)| {
+        let value = of_channel.get(name).filter(|_| value.is_empty()).unwrap_or(value);
+        (name.clone(), value.clone())
+    });
+    Some(v1::ChangeSettings { database_settings: changes.collect() })
 }
 
 fn mark_deletion(state: &State, operation: &Operation) -> Option<v1::MarkDeletion> {

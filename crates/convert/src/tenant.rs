@@ -84,10 +84,14 @@ pub(super) fn database_settings(state: &State, id: &reeve_domain::TenantId) -> H
     settings.cloned().into_iter().flatten().collect()
 }
 
-fn database_settings_from_wire(import: Option<&v1::Import>) -> Result<DatabaseSettings, BadField> {
+/// Reads database settings, and puts their names in lower case.
+pub fn database_settings_from_wire(
+    field: &str,
+    wire: Option<&HashMap<String, String>>,
+) -> Result<DatabaseSettings, BadField> {
     let mut settings = DatabaseSettings::new();
-    for (name, value) in import.iter().flat_map(|import| &import.database_settings) {
-        let bad = |why: String| BadField::new("import.database_settings", why);
+    for (name, value) in wire.into_iter().flatten() {
+        let bad = |why: String| BadField::new(field, why);
         let name = database_settings::check(name, value).map_err(|error| bad(error.to_string()))?;
         if settings.insert(name.clone(), value.clone()).is_some() {
             return Err(bad(format!("has {name} twice")));
@@ -205,7 +209,10 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         settings: settings_from_wire("settings", wire.settings.as_ref())?,
         labels: labels_from_wire("labels", &wire.labels)?,
         scheduling: scheduling_from_wire(wire.turn.as_ref())?,
-        database_settings: database_settings_from_wire(wire.import.as_ref())?,
+        database_settings: database_settings_from_wire(
+            "import.database_settings",
+            wire.import.as_ref().map(|import| &import.database_settings),
+        )?,
         encrypted: wire.require_encryption,
         zone: match wire.zone.as_str() {
             "" => None,

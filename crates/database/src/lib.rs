@@ -33,6 +33,7 @@ pub mod scram;
 pub mod scratch_tenant;
 mod sequences;
 pub mod server;
+pub mod settings_change;
 pub mod shared;
 pub mod sql;
 pub mod statistics;

@@ -181,6 +181,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::OpenDoors
         | Goal::Audit
         | Goal::ChangeDoors
+        | Goal::ChangeSettings
         | Goal::PrepareLogin
         | Goal::RetireLogin
         | Goal::CloseDoors

@@ -12,6 +12,7 @@ mod adopt;
 pub(crate) mod adoption;
 pub(crate) mod backup;
 mod change_schema;
+mod change_settings;
 mod database;
 mod deletion_marker;
 pub(crate) mod drift;
@@ -122,6 +123,7 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
         Goal::Migrate => Box::pin(migrate::migrate(context)),
         Goal::Seed => Box::pin(migrate::seed(context)),
         Goal::ChangeSchema => Box::pin(change_schema::forward(context)),
+        Goal::ChangeSettings => Box::pin(change_settings::forward(context)),
         Goal::RunCommand => Box::pin(run_command::forward(context)),
         Goal::CheckDrift => Box::pin(drift::forward(context)),
         Goal::Maintain => Box::pin(maintain::forward(context)),
@@ -183,6 +185,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::ChangeDoors => Box::pin(hba::set(context)),
         Goal::PrepareLogin => Box::pin(rotate::undo_prepare(context)),
         Goal::ChangeSchema => Box::pin(change_schema::undo(context)),
+        Goal::ChangeSettings => Box::pin(change_settings::undo(context)),
         Goal::RunCommand => Box::pin(run_command::undo(context)),
         Goal::CheckDrift => Box::pin(drift::undo(context)),
         Goal::Maintain => Box::pin(maintain::undo(context)),

@@ -9,7 +9,7 @@
 //! | `survey`, `objects` | Read the database, its objects and the server's roles |
 //! | `renaming` | Decides which role replaces which, in both directions |
 //! | `review`, `obstacles`, `history` | Find the obstacles, and describe the changes |
-//! | `record` | Keeps the former owners, grants and settings on the server |
+//! | `record`, `settings` | Keep the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
 //! | `logins` | Lists the old logins, and seals the database |
@@ -26,6 +26,7 @@ mod release;
 mod renaming;
 mod restore;
 mod review;
+mod settings;
 mod survey;
 mod take_over;
 
@@ -34,6 +35,7 @@ pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, sea
 pub use self::release::release;
 pub use self::restore::{create_options, prepare_swap};
 pub use self::review::{Request, Review, review};
+pub(crate) use self::settings::record_settings;
 pub use self::survey::databases;
 pub use self::take_over::{Kept, take_over};
 

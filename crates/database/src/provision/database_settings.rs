@@ -132,6 +132,19 @@ pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement
     statements(server, tenant, &server.database(tenant), &listed).await
 }
 
+/// The settings that a database has now.
+pub(crate) async fn current(server: &Server, database: &str) -> Result<DatabaseSettings, Error> {
+    read(server, CURRENT, database).await
+}
+
+/// The statement that gives a database this value of a setting. An empty value removes the setting.
+pub(crate) fn change(database: &str, name: &str, value: &str) -> Statement {
+    match value.is_empty() {
+        true => format!("ALTER DATABASE {} RESET {}", quoted(database), quoted(name)),
+        false => set(database, name, value),
+    }
+}
+
 async fn read(server: &Server, query: &'static str, name: &str) -> Result<DatabaseSettings, Error> {
     let rows: Vec<(String, String)> = sqlx::query_as(query).bind(name).fetch_all(server).await?;
     Ok(rows.into_iter().collect())

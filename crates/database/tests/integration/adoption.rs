@@ -12,7 +12,7 @@ use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_database::scram::verifier;
 use reeve_database::server::connector::Transport;
 use reeve_database::tenant::{Slot, TenantSpec};
-use reeve_database::{Error, admission};
+use reeve_database::{Error, admission, settings_change};
 use reeve_domain::TenantId;
 use reeve_schema::roles::{Role, RoleMap};
 use reeve_schema::{File, Kind, Layout, Migration, Setup};
@@ -310,6 +310,22 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
     let copied = "SELECT setconfig::text FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
         WHERE datname = 'incoming' AND setrole = 'app'::regrole";
     assert_eq!(as_role(postgres, "owner", "clinic", copied).await.unwrap(), ["{app.org=a}"]);
+}
+
+#[tokio::test]
+async fn an_operators_settings_override_an_adopted_databases_own_and_outlast_a_release() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    let own = "CREATE TABLE bed (); ALTER DATABASE $db SET timezone = 'Europe/Berlin'; ALTER DATABASE $db SET jit = off";
+    create(postgres, "clinic", own).await;
+    let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
+    let changes = [("timezone", "Asia/Tokyo"), ("jit", ""), ("work_mem", "")];
+    let changes = BTreeMap::from(changes.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    settings_change::apply(&postgres.server, tenant, &changes).await.unwrap();
+    let settings = "SELECT setconfig::text FROM pg_db_role_setting WHERE setrole = 0";
+    assert_eq!(as_role(postgres, "owner", "clinic", settings).await.unwrap(), ["{TimeZone=Asia/Tokyo}"]);
+    release(postgres, tenant).await;
+    assert_eq!(as_role(postgres, "owner", "clinic", settings).await.unwrap(), ["{TimeZone=Asia/Tokyo}"]);
 }
 
 fn channel(case: &Case) -> Channel {

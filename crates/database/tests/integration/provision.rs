@@ -1,11 +1,17 @@
 //! Creating and dropping tenants' roles and databases.
 
-use reeve_database::Capability;
+use reeve_database::isolation::{self, AllowedObjects, CheckTarget, shared_catalogs};
 use reeve_database::provision::{self, database_settings, tenant_roles};
+use reeve_database::{Capability, settings_change};
+use reeve_domain::tenant::database_settings::DatabaseSettings;
+use reeve_domain::tenant::isolation::Rule;
 
 use crate::fixture::{Postgres, refusal, run};
 
-as_both_accounts!(a_new_tenant_is_isolated_and_can_be_dropped_completely);
+as_both_accounts!(
+    a_new_tenant_is_isolated_and_can_be_dropped_completely,
+    a_change_of_settings_is_made_entirely_or_not_at_all
+);
 
 pub async fn a_new_tenant_is_isolated_and_can_be_dropped_completely(postgres: &Postgres) {
     let server = &postgres.server;
@@ -51,4 +57,37 @@ pub async fn a_new_tenant_is_isolated_and_can_be_dropped_completely(postgres: &P
     assert!(tenant_roles::existing(server, &id).await.unwrap().is_empty());
     let mut session = postgres.application(&neighbour).await;
     assert_eq!(run(&mut session, "SELECT name FROM patient").await.unwrap(), ["Lan"]);
+}
+
+pub async fn a_change_of_settings_is_made_entirely_or_not_at_all(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant().await);
+    let id = &tenant.spec.id;
+    let changes = |all: &[(&str, &str)]| -> DatabaseSettings {
+        all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    };
+    let expect = async |expected: &str| {
+        let query = "SELECT setconfig::text FROM pg_db_role_setting WHERE setrole = 0";
+        let found = run(&mut postgres.operator.control("postgres").await.unwrap(), query).await.unwrap();
+        assert_eq!(found, [expected]);
+        let (mut session, allowed) = (isolation::begin(server).await.unwrap(), AllowedObjects::default());
+        let found =
+            shared_catalogs::check(server, &mut session, &allowed, CheckTarget::One(id)).await.unwrap();
+        assert!(found.iter().all(|one| one.rule != Rule::RoleSetting), "{found:?}");
+    };
+
+    for (name, value) in [("timezone", "Mars"), ("default_text_search_config", "missing")] {
+        let rejected = changes(&[("jit", "off"), (name, value)]);
+        let error = settings_change::apply(server, id, &rejected).await.unwrap_err();
+        assert!(error.code() == "DATABASE_SETTING" && error.to_string().contains(value), "{error}");
+        assert!(!settings_change::undo(server, &tenant.spec, &rejected).await.unwrap());
+        expect("{work_mem=8MB}").await;
+    }
+
+    let accepted = changes(&[("timezone", "Asia/Tokyo"), ("work_mem", "")]);
+    for _ in 0..2 {
+        settings_change::apply(server, id, &accepted).await.unwrap();
+        expect("{TimeZone=Asia/Tokyo}").await;
+    }
+    assert!(settings_change::undo(server, &tenant.spec, &accepted).await.unwrap());
+    expect("{work_mem=8MB}").await;
 }

@@ -5,6 +5,7 @@
 
 pub mod adoption;
 pub mod allowlist;
+pub mod configure;
 pub mod counts;
 pub mod credential;
 mod data_copies;

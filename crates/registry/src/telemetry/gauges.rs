@@ -342,6 +342,7 @@ fn kind_of(operation: &Operation) -> &'static str {
         operation::Kind::Adopt => "adopt",
         operation::Kind::Seal => "seal",
         operation::Kind::Release => "release",
+        operation::Kind::Configure => "configure",
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (TenantListTenants, "GET /v1/tenants"),
     (TenantCreateTenant, "POST /v1/tenants"),
     (TenantGetTenant, "GET /v1/tenants/{tenant}"),
-    (TenantUpdateTenant, "PATCH /v1/tenants/{tenant=tenant.id} mask=display_name,labels,settings,claims,region_policy,class,limits,quota"),
+    (TenantUpdateTenant, "PATCH /v1/tenants/{tenant=tenant.id} mask=display_name,labels,settings,claims,region_policy,class,limits,quota,database_settings"),
     (TenantDeleteTenant, "DELETE /v1/tenants/{tenant}"),
     (TenantSuspendTenant, "POST /v1/tenants/{tenant}/suspend"),
     (TenantResumeTenant, "POST /v1/tenants/{tenant}/resume"),

@@ -300,10 +300,10 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "DATABASE_SETTING",
-        "PostgreSQL does not accept the value of a setting that the tenant's database was imported with, such as a \
+        "PostgreSQL does not accept the value of one of the tenant's database settings, such as a \
          time zone that this server lacks.",
-        "Import the tenant with `--database-setting NAME=VALUE`, or with `NAME=` to leave the setting out. After a move, update \
-         the target's time zone data.",
+        "Give `reeve tenant set` or `reeve tenant import` another value with `--database-setting NAME=VALUE`, or `NAME=` \
+         to leave the setting out. After a move, update the target's time zone data.",
     ),
     (
         "UNKNOWN_LOCALE",

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
 use self::holders::Holders;
-use crate::cluster::version::RELEASE_0_2;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_5};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_tenant};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::limits;
+use crate::tenant::{configure, limits};
 use crate::values::Name;
 
 /// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
@@ -34,22 +34,33 @@ const FRESH_MS: u64 = 30_000;
 /// No grade, alert or metric rests on a size that is older than this.
 pub(crate) const SIZE_RECENT_S: u64 = 600;
 
-/// The commands about limits and shortages.
+/// The commands about a tenant's limits and database settings, and about shortages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
     SetLimits(Box<limits::Set>),
     ReportShortage(shortage::Report),
+    Configure(configure::Start),
 }
 
 impl Order {
-    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<(Change, Answer), Refusal> {
+    pub(crate) fn apply(
+        self,
+        state: &mut State,
+        at: Stamp,
+        actor: &str,
+    ) -> Result<(Change, Answer), Refusal> {
         match self {
             Order::SetLimits(order) => {
                 let answer = Answer::Tenant(order.update.tenant.clone());
                 Ok((limits::set(state, at, *order)?, answer))
             }
             Order::ReportShortage(report) => Ok((shortage::report(state, report)?, Answer::Done)),
+            Order::Configure(order) => {
+                let answer =
+                    Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
+                Ok((configure::start(state, at, actor, order)?, answer))
+            }
         }
     }
 
@@ -66,6 +77,9 @@ impl Order {
             Order::ReportShortage(report) =>
                 Description::new(RELEASE_0_2, "group.shortage", Requirement::Pilot, Effect::Plain)
                     .detail(move || report.shortage.as_ref().map_or_else(|| "ended".to_owned(), ToString::to_string)),
+            Order::Configure(order) =>
+                Description::new(RELEASE_0_5, "tenant.update", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+                    .detail(move || order.summary()),
         }
     }
 }

@@ -138,6 +138,8 @@ pub enum Kind {
     Seal,
     /// Gives an adopted database back, and removes its tenant.
     Release,
+    /// Changes a tenant's database settings.
+    Configure,
 }
 
 /// The lock that an operation takes to keep out other operations on the same tenant.
@@ -170,7 +172,7 @@ impl Kind {
             Kind::Backup | Kind::Verify | Kind::Drill | Kind::Expire | Kind::Export => Lock::Shared,
             Kind::TrialLoad => Lock::Exclusive,
             Kind::CheckDrift | Kind::Erase | Kind::PlanMove | Kind::Maintain => Lock::Shared,
-            Kind::Migrate | Kind::Move => Lock::Exclusive,
+            Kind::Migrate | Kind::Move | Kind::Configure => Lock::Exclusive,
             Kind::Adopt | Kind::Seal | Kind::Release => Lock::Exclusive,
             Kind::Onboard | Kind::Offboard | Kind::Restore | Kind::Recover => Lock::Exclusive,
         }

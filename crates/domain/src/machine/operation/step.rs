@@ -121,11 +121,13 @@ pub enum Goal {
     ReturnDatabase,
     /// The target of an undone move has none of the tenant's roles, HBA rules or copied data.
     RemoveCopy,
+    /// The tenant's database has the settings that an operator has asked for.
+    ChangeSettings,
 }
 
 impl Goal {
     /// Every goal.
-    pub const ALL: [Goal; 51] = [
+    pub const ALL: [Goal; 52] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -177,6 +179,7 @@ impl Goal {
         Goal::SealDatabase,
         Goal::ReturnDatabase,
         Goal::RemoveCopy,
+        Goal::ChangeSettings,
     ];
 
     /// The goal's name in the protocol and in the CLI's output.
@@ -209,6 +212,7 @@ impl Goal {
             Goal::DropSideDatabase => "drop_side_database",
             Goal::ExportDatabase => "export_database",
             Goal::ChangeSchema => "change_schema",
+            Goal::ChangeSettings => "change_settings",
             Goal::CheckDrift => "check_drift",
             Goal::FreezeWrites => "freeze_writes",
             Goal::ConfirmFreeze => "confirm_freeze",
@@ -244,6 +248,7 @@ impl Goal {
                 | Goal::CreateDatabase
                 | Goal::OpenDoors
                 | Goal::ChangeDoors
+                | Goal::ChangeSettings
                 | Goal::PrepareLogin
                 | Goal::CloseDoors
                 | Goal::LoadDatabase

@@ -45,6 +45,7 @@ pub enum Task {
     Seal(adoption::seal::Seal),
     Release(adoption::release::Release),
     RemoveLeftover(relocation::leftovers::Removal),
+    Configure(crate::tenant::configure::Configure),
 }
 
 /// The result of a step.
@@ -112,6 +113,7 @@ macro_rules! with_workflow {
             Task::Seal($workflow) => $call,
             Task::Release($workflow) => $call,
             Task::RemoveLeftover($workflow) => $call,
+            Task::Configure($workflow) => $call,
         }
     };
 }

@@ -98,6 +98,9 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
     }
     let data = || describe(state, new);
     let quota = |state: &State| state.tenant_limits.get(&new.id).and_then(|limits| limits.quota);
+    // A move may record settings too, but only those that the database already had in effect.
+    let is_configured = is_held_by(before, old, Kind::Configure)
+        && before.database_settings.get(&new.id) != state.database_settings.get(&new.id);
     let attributes = [
         ("display_name", old.display_name != new.display_name),
         ("claims", old.claims != new.claims),
@@ -107,6 +110,7 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
         ("allowlist", old.allowlist != new.allowlist),
         ("max_connections", old.connections_max != new.connections_max),
         ("quota", quota(before) != quota(state)),
+        ("database_settings", is_configured),
         ("legal_hold", old.legal_hold != new.legal_hold),
         ("channel", old.schema.channel != new.schema.channel),
         ("pinned_version", old.schema.target != new.schema.target),

@@ -428,6 +428,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::backup::golden::commands().into_iter().skip(1));
     grown.extend(crate::schema::migrations::golden::commands().into_iter().skip(1));
     grown.extend(crate::group::usage::commands().into_iter().skip(1));
+    grown.extend(crate::tenant::configure::commands());
     grown.extend(crate::stream::webhooks::commands().into_iter().skip(1));
     grown.extend(crate::stream::webhooks::commands_of_0_3());
     grown.extend(crate::audit::store::commands().into_iter().skip(1));

@@ -2,6 +2,7 @@
 
 pub mod adoption;
 pub mod claims;
+pub mod configure;
 pub mod counts;
 pub mod erase;
 pub mod isolation;

@@ -71,6 +71,19 @@ mod tests {
     }
 
     #[test]
+    fn the_hash_covers_the_database_settings_but_not_their_order() {
+        let hash = |value: &str| {
+            let database_settings = ('a'..='z').map(|name| (name.to_string(), value.to_owned())).collect();
+            let tenant = Some(v1::Tenant { database_settings, ..Default::default() });
+            let request = v1::UpdateTenantRequest { request_id: "r1".into(), tenant, ..Default::default() };
+            key(Rpc::TenantUpdateTenant, &request, NOW).unwrap().hash
+        };
+        let (first, again) = (hash("on"), hash("on"));
+        assert_eq!(first, again);
+        assert_ne!(first, hash("off"));
+    }
+
+    #[test]
     fn different_rpcs_with_the_same_request_id_have_different_hashes() {
         let suspend =
             v1::SuspendTenantRequest { request_id: "r1".into(), tenant: "t".into(), ..Default::default() };

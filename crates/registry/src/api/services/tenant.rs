@@ -11,7 +11,7 @@ use reeve_domain::group::usage;
 use reeve_domain::schema::migration::{self, trial};
 use reeve_domain::stream::cdc::unsent;
 use reeve_domain::tenant::allowlist::SetAllowlist;
-use reeve_domain::tenant::{Delete, Update, limits};
+use reeve_domain::tenant::{Delete, Update, configure, limits};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, OperationId, State, TenantId};
 use reeve_proto::v1;
@@ -27,6 +27,9 @@ use crate::api::request::{lookup, parse};
 use crate::api::{generate, status};
 use crate::controllers::wall;
 use crate::policy::{self, Intent};
+
+/// The path of an update mask that starts an operation.
+const DATABASE_SETTINGS: &str = "database_settings";
 
 pub(crate) struct TenantHandler {
     pub ctx: HandlerContext,
@@ -145,6 +148,17 @@ impl TenantService for TenantHandler {
         let named = wire.tenant.as_ref().ok_or_else(|| BadField::new("tenant", "is required"))?;
         let text = if named.id.is_empty() { &named.slug } else { &named.id };
         let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
+        if wire.update_mask.iter().any(|path| path == DATABASE_SETTINGS) {
+            let order = usage::Order::Configure(settings_change(id, named, &wire.update_mask)?);
+            let intent = Intent::new(Command::Usage(order)).once(key);
+            let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+            let (operation, tenant) = operation_of(&answered)?;
+            return Ok(Response::new(v1::UpdateTenantResponse {
+                operation: self.shown_operation(&answered.state, &operation).await?,
+                tenant: shown(&answered.state, &tenant),
+                revision: answered.revision.0,
+            }));
+        }
         let order = changes(id, named, &wire.update_mask)?;
         let mut found = None;
         let command = if wire.update_mask.iter().any(|path| LIMIT_PATHS.contains(&path.as_str())) {
@@ -173,6 +187,7 @@ impl TenantService for TenantHandler {
         Ok(Response::new(v1::UpdateTenantResponse {
             tenant: changed(&answered)?,
             revision: answered.revision.0,
+            operation: None,
         }))
     }
 
@@ -380,6 +395,32 @@ fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::
     Ok(wanted)
 }
 
+/// Builds a change of database settings. It cannot be combined with other changes: PostgreSQL may still reject it, and
+/// an update is made entirely or not at all.
+fn settings_change(
+    tenant: TenantId,
+    from: &v1::Tenant,
+    mask: &[String],
+) -> Result<configure::Start, BadField> {
+    let field = "tenant.database_settings";
+    if mask.iter().any(|path| path != DATABASE_SETTINGS) {
+        return Err(BadField::new(
+            field,
+            "cannot be changed together with other fields; change them separately",
+        ));
+    }
+    let changes = convert::database_settings_from_wire(field, Some(&from.database_settings))?;
+    if changes.is_empty() {
+        return Err(BadField::new(field, "must name a setting; an empty value removes that setting"));
+    }
+    Ok(configure::Start {
+        tenant,
+        operation: OperationId::from_random(rand::random()),
+        etag: parse::etag("tenant.etag", from.etag.clone())?,
+        changes,
+    })
+}
+
 /// Builds an update from the fields of `from` that are listed in `mask`.
 fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Update, BadField> {
     let mut update = Update {
@@ -393,7 +434,7 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
     if mask.is_empty() {
         return Err(BadField::new(
             "update_mask",
-            "is required: display_name, labels, settings, claims, region_policy, class, limits or quota",
+            "is required: display_name, labels, settings, claims, region_policy, class, limits, quota or database_settings",
         ));
     }
     for (i, path) in mask.iter().enumerate() {
@@ -409,7 +450,7 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
             _ => {
                 return Err(BadField::new(
                     format!("update_mask[{i}]"),
-                    "may name display_name, labels, settings, claims, region_policy, class, limits or quota",
+                    "may name display_name, labels, settings, claims, region_policy, class, limits, quota or database_settings",
                 ));
             }
         }

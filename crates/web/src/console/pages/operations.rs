@@ -157,6 +157,7 @@ fn kind(visit: &Visit, operation: &v1::Operation) -> String {
         Kind::Offboard => visit.t("Delete tenant"),
         Kind::Scan => visit.t("Check isolation"),
         Kind::Allow => visit.t("Change allowlist"),
+        Kind::Configure => visit.t("Change database settings"),
         Kind::Rotate => visit.t("Rotate password"),
         Kind::Backup => visit.t("Back up"),
         Kind::Verify => visit.t("Verify backup"),

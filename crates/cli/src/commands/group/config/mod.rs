@@ -4,11 +4,14 @@ pub(crate) mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
+use reeve_domain::consequence::some_names;
 use reeve_domain::group::config::protected::setting_name;
+use reeve_domain::tenant::database_settings;
 
 use self::views::{GroupConfig, State};
 use super::wait;
 use crate::args::dry_run::DryRunArgs;
+use crate::commands::tenant::ls;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
@@ -110,6 +113,7 @@ async fn update(
     let unchanged = format!("the settings of {group} were not changed");
     let answer = answer.map_err(|status| without_position(status.into()).doing(unchanged))?.into_inner();
     let config = GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members);
+    report_own_values(group, &names, session).await;
     if options.trial.dry_run || options.no_wait {
         let would = format!("the agents of {group} would apply this, if PostgreSQL accepts it");
         return options.trial.print(session, would, config.only(&names));
@@ -118,6 +122,28 @@ async fn update(
         wait::until_done(session, config, |member| member.behind, "has reported").await?.only(&names);
     session.print(&config)?;
     verdict(&config)
+}
+
+/// Names the group's tenants that the change does not reach, because they have their own value of a setting.
+async fn report_own_values(group: &str, names: &[String], session: &Session) {
+    if names.iter().all(|name| database_settings::check(name, "").is_err()) {
+        return;
+    }
+    let request = v1::ListTenantsRequest { group: group.to_owned(), ..Default::default() };
+    let Ok(listed) = ls::fetch(session, request, usize::MAX).await else {
+        return session.say("not checked: which tenants keep a value of their own");
+    };
+    for name in names {
+        let own = listed.tenants.iter().filter(|tenant| tenant.database_settings.contains_key(name));
+        let slugs: Vec<&str> = own.map(|tenant| tenant.slug.as_str()).collect();
+        if !slugs.is_empty() {
+            session.say(&format!(
+                "these tenants keep their own {name}: {}; `reeve tenant set TENANT --database-setting {name}=` \
+                 removes it",
+                some_names(slugs)
+            ));
+        }
+    }
 }
 
 /// Removes a prefix such as `set[0].name` from an error. The prefix is the setting's position in the request, and is

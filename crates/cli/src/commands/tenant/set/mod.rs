@@ -5,6 +5,7 @@ mod limits;
 pub(crate) mod setting;
 
 use clap::Args;
+use reeve_client::v1;
 use reeve_client::v1::claim::Kind;
 use reeve_domain::tenant::Setting;
 
@@ -16,6 +17,7 @@ use crate::args::claim;
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::wait::{self, ExpectedOutcome};
 
 const HELP: &str = "Examples:
   reeve tenant set cho-ray --add-domain choray.example --remove-domain cho-ray.example
@@ -23,6 +25,7 @@ const HELP: &str = "Examples:
   reeve tenant set cho-ray --display-name 'Chợ Rẫy' --label tier=gold,city=hcmc --unlabel trial
   reeve tenant set cho-ray --allow-region eu --connections 100
   reeve tenant set cho-ray --quota 20GB --on-quota block
+  reeve tenant set cho-ray --database-setting timezone=Asia/Ho_Chi_Minh
 
 Other fields are kept. Services see the change at once; a connection limit or quota applies within seconds.
 A change is refused if the tenant's database or backups would violate it, or if the tenant is changed concurrently.";
@@ -68,6 +71,11 @@ pub struct Set {
     /// Labels to remove
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     unlabel: Vec<String>,
+    /// A PostgreSQL setting for new sessions in the tenant's database, such as timezone=Europe/Berlin
+    ///
+    /// To remove the tenant's own value, pass NAME= without a value. Make other changes in a separate command.
+    #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
+    database_setting: Vec<(String, String)>,
     #[command(flatten)]
     limits: LimitArgs,
     #[command(flatten)]
@@ -94,7 +102,15 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ("settings", !args.setting.is_empty() || !args.unset_setting.is_empty()),
     ];
     let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
-    if fields.iter().all(|(_, is_named)| !is_named) && args.limits.paths().is_empty() {
+    let has_other_changes = fields.iter().any(|(_, is_named)| *is_named) || !args.limits.paths().is_empty();
+    if !args.database_setting.is_empty() {
+        if has_other_changes {
+            return Err(unchanged("--database-setting cannot be combined with other changes".to_owned())
+                .fix("make them in a separate command"));
+        }
+        return configure(&args, session).await;
+    }
+    if !has_other_changes {
         return Err(unchanged("no change was specified".to_owned())
             .fix("`reeve tenant set --help` lists the options"));
     }
@@ -127,6 +143,35 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     let answer = answer.map_err(|status| Failure::from(status).doing(format!("{slug} was not changed")))?;
     let would = format!("{slug} would be changed");
     super::print(answer.into_inner().tenant, would, args.trial, session)
+}
+
+/// Changes the tenant's database settings, and waits until PostgreSQL has accepted or rejected them.
+async fn configure(args: &Set, session: &Session) -> Result<(), Failure> {
+    let (mut tenant, _) = get(session, &args.tenant).await?;
+    let changes =
+        args.database_setting.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+    let wanted =
+        v1::Tenant { id: tenant.id.clone(), database_settings: changes.collect(), ..Default::default() };
+    let request = v1::UpdateTenantRequest {
+        request_id: session.request_id(),
+        tenant: Some(wanted.clone()),
+        update_mask: vec!["database_settings".to_owned()],
+        validate_only: args.trial.dry_run,
+        ..Default::default()
+    };
+    let answer = session.api()?.tenants().update_tenant(session.ask(request)).await;
+    let answer =
+        answer.map_err(|status| Failure::from(status).doing(format!("{} was not changed", tenant.slug)))?;
+    if args.trial.dry_run {
+        tenant.database_settings.extend(wanted.database_settings);
+        tenant.database_settings.retain(|_, value| !value.is_empty());
+    } else {
+        let operation = wait::started(answer.into_inner().operation)?;
+        wait::verdict(&wait::until_ended(session, &operation.id).await?, ExpectedOutcome::Done)?;
+        tenant = get(session, &wanted.id).await?.0;
+    }
+    let would = format!("{} would be changed, if PostgreSQL accepts the values", tenant.slug);
+    super::print(Some(tenant), would, args.trial, session)
 }
 
 /// Finds the first claim, label or setting that a flag asks to remove but that the tenant does not have. Such a name

@@ -107,6 +107,9 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
     let or_none = |values: Markup| {
         if values.is_empty() { markup::muted(visit.t("none")) } else { values }
     };
+    let mut settings: Vec<String> =
+        tenant.database_settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    settings.sort();
     markup::facts(vec![
         (visit.t("Id"), code(&tenant.id)),
         (visit.t("Domains"), or_none(lines(domains(tenant).iter().map(text)))),
@@ -122,6 +125,7 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
             visit.t("Quota"),
             or_none(text(tenant.quota.map(|quota| format::bytes(quota.size_bytes)).unwrap_or_default())),
         ),
+        (visit.t("Database settings"), or_none(lines(settings.iter().map(code)))),
         (visit.t("Labels"), or_none(lines(labels(tenant).iter().map(code)))),
         (visit.t("Created"), format::date(tenant.create_time)),
     ])

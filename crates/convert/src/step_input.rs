@@ -231,6 +231,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             Input::ReplaceServer(restore_server(state, operation, server))
         }
         (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
+            reports_connections: restore.purpose == Purpose::Reclaim && state.cluster.version >= RELEASE_0_5,
             has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
             deletion: check_deletion(state, operation, is_reclaim),
             is_reclaim,
@@ -470,6 +471,7 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             StepResult::DatabaseLoaded(Loaded {
                 schema_version: loaded.schema_version,
                 schema_checksum: loaded.schema_checksum,
+                connections: loaded.connections,
                 rows: loaded.rows,
                 later_versions: loaded.later_versions.into_iter().take(LATER_VERSIONS_MAX).collect(),
                 differences: loaded

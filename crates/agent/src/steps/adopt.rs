@@ -64,6 +64,9 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
         ));
     }
     drop(session);
+    if order.reports_connections {
+        loaded.connections = reeve_database::usage::limits::connections(hosting.server(), tenant).await?;
+    }
     if let Some(collation) = changed {
         let next = match order.is_reclaim {
             true => {

@@ -84,6 +84,7 @@ impl StepKind {
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
+            reeve_domain::cluster::agent_record::CAPABILITY,
             differences::CAPABILITY,
             differences::DEFINITIONS_CAPABILITY,
             reeve_domain::relocation::online::switch::COMPARE_CAPABILITY,

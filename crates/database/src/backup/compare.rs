@@ -75,6 +75,7 @@ impl Source<'_> {
         Ok(DatabaseLoaded {
             schema_version,
             schema_checksum,
+            connections: None,
             rows,
             differences: Vec::new(),
             later_versions: Vec::new(),

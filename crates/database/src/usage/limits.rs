@@ -92,6 +92,13 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
     }
 }
 
+/// The tenant's connection limit, as its database's own limit shows it. The logins' limits may be 0 for a move.
+pub async fn connections(server: &Server, tenant: &TenantId) -> Result<Option<u32>, Error> {
+    let query = sqlx::query_scalar("SELECT (datconnlimit - 5) / 2 FROM pg_database WHERE datname = $1");
+    let limit: i32 = query.bind(tenant.as_str()).fetch_one(server).await?;
+    Ok(u32::try_from(limit).ok())
+}
+
 /// The end of the trigger's condition, which makes the quota apply to an adopted tenant's old logins. They are the
 /// members of the role `…_former`, apart from superusers and the admin account.
 fn or_old_login(server: &Server, tenant: &TenantId) -> String {

@@ -7,6 +7,7 @@ use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::{self, Cancel, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::profile::registered;
 
 /// The maximum number of scheduled backups that a policy may keep per tenant. This bounds the size of State.
 pub const KEPT_BY_POLICY_MAX: u64 = 1_000;
@@ -151,6 +152,9 @@ pub(super) fn update(state: &mut State, order: &Update) -> Result<Change, Refusa
     let own = state.backups.get(tenant).and_then(|catalog| catalog.policy);
     let policy = order.applied_to(own, state.backup_policy.unwrap_or_default())?;
     super::edit(state, tenant, |catalog| catalog.policy = policy);
+    if own != policy {
+        registered::note_change(state, tenant);
+    }
     Ok(Change {
         happened: own != policy,
         resource: format!("{RESOURCE_PREFIX}policy/{tenant}"),

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::restore::window;
+use crate::cluster::version::RELEASE_0_5;
 use crate::group::external::ExternalGroup;
 use crate::group::replication::Replication;
 use crate::group::{Group, Region};
@@ -18,11 +19,15 @@ use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::state::State;
 use crate::tenant::adoption::Adoption;
 use crate::tenant::credential::Credential;
+use crate::tenant::profile::registered::Registered;
 use crate::tenant::{AccessMode, Class, Placement, Schema, Setting, Status, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
 
 /// The current version of the record format.
 pub const FORMAT: u32 = 1;
+
+/// The capability that an agent reports if it can read [`HostedTenant::registered`].
+pub const CAPABILITY: &str = "registered_records";
 
 /// The largest number that a record may contain. A counter that rises by a million per second would need 140 years to
 /// reach it.
@@ -108,6 +113,9 @@ pub struct HostedTenant {
     /// Omitted for a database that is named after `id`. Earlier releases can then read the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
+    /// Omitted while a node, or the agent that gets the record, runs a release before 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registered: Option<Registered>,
 }
 
 /// The tenant or group that a record is about.
@@ -158,15 +166,25 @@ impl StatementBody {
             StatementBody::Gone(id) => Subject::Tenant(id.clone()),
         }
     }
+
+    /// The record as an agent without [`CAPABILITY`] gets it.
+    pub fn without_registered(mut self) -> StatementBody {
+        if let StatementBody::Hosts(hosted) = &mut self {
+            hosted.registered = None;
+        }
+        self
+    }
 }
 
 impl HostedTenant {
     /// The part of a tenant that goes into its agent's record.
     pub fn of(state: &State, tenant: &Tenant) -> HostedTenant {
         let adoption = state.adoption_of(tenant).cloned();
+        let registered = (state.cluster.version >= RELEASE_0_5).then(|| Registered::of(state, &tenant.id));
         let tenant = tenant.clone();
         HostedTenant {
             adoption,
+            registered,
             id: tenant.id,
             slug: tenant.slug,
             status: tenant.status,
@@ -186,8 +204,8 @@ impl HostedTenant {
     }
 }
 
-/// Whether both tenants would produce the same record, given the same adoption. The function destructures `Tenant` in
-/// full, so adding a field to `Tenant` causes a compile error here.
+/// Whether both tenants would produce the same record, given the same adoption and [`Registered`]. The function
+/// destructures `Tenant` in full, so adding a field to `Tenant` causes a compile error here.
 pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,

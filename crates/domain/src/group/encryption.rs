@@ -249,6 +249,9 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
         Order::Require { subject, required, force } => require(state, subject, required, force)?,
     };
     admit_standbys(state);
+    if let Some(tenant) = change.tenant.as_ref().filter(|_| state.encryption.tenants != before.tenants) {
+        crate::tenant::profile::registered::note_change(state, tenant);
+    }
     Ok(if state.encryption == before { Change::none() } else { change })
 }
 

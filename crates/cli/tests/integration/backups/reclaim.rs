@@ -83,6 +83,8 @@ async fn an_unknown_database_raises_an_alert_and_survives_a_failed_reclaim() -> 
 
     app.expect(&format!("{command} other --channel app --dry-run"), 2, &["was late", "--rename"])?;
 
+    // This is the database's limit for a tenant with 70 connections.
+    app.as_superuser("postgres", &format!("ALTER DATABASE {late} CONNECTION LIMIT 145")).await?;
     // Make the first reclaim fail. A reclaim checks the tenant's roles before it activates the tenant, and refuses a
     // role that has CREATEDB.
     let reclaim = format!("{command} late --channel app --domain late.example");
@@ -93,6 +95,7 @@ async fn an_unknown_database_raises_an_alert_and_survives_a_failed_reclaim() -> 
     app.expect(&format!("{reclaim} --group {GROUP}"), 0, &[])?;
     ensure!(app.as_superuser(&late, PATIENTS).await? == "100");
     app.expect_versions("late=1")?;
+    app.eventually("tenant get late", |tenant| tenant["connections"] == 70).await?;
     app.admit("late", 1).await?;
     drop(app);
     fleet.shutdown().await

@@ -24,6 +24,8 @@ async fn load_is_shown_and_limits_are_applied() -> Result<()> {
 
     sessions(&case).await.context("sessions")?;
     quota(&case).await.context("quota")?;
+    limits_last(&case).await.context("limits_last")?;
+    database_settings(&case).await.context("database_settings")?;
     regions(&case).await.context("regions")?;
     disks(&case).await.context("disks")?;
     fleet.shutdown().await
@@ -159,6 +161,60 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
         Ok(code.is_empty().then_some(()))
     })
     .await
+}
+
+/// Waits until PostgreSQL enforces the blocking quota and the connection limit that `limits_last` sets.
+async fn expect_limits(case: &Channel<'_>, slug: &str) -> Result<()> {
+    let limits = "SELECT concat_ws(' ', datconnlimit, rolconnlimit, ( \
+            SELECT count(*) FROM pg_trigger JOIN pg_proc f ON f.oid = tgfoid \
+            WHERE tgrelid = 'public.patient'::regclass AND prosrc ~ 'size quota')) \
+        FROM pg_database, pg_roles WHERE datname = current_database() AND rolname = datname || '_a'";
+    until(slug, TIMEOUT, async || case.expect_sql(slug, limits, "125 60 1").await.map(Some)).await
+}
+
+/// A tenant that is over its quota can be restored, copied, moved and undeleted, and keeps its limits each time.
+async fn limits_last(case: &Channel<'_>) -> Result<()> {
+    case.expect("restore busy --backup latest --confirm busy", 0, &[])?;
+    // The replaced database, which the undo brings back, has the earlier limits.
+    case.expect("tenant set busy --quota 8MB --connections 60 --force", 0, &[])?;
+    expect_limits(case, "busy").await?;
+    case.expect("restore undo busy --confirm busy", 0, &[])?;
+    expect_limits(case, "busy").await?;
+    case.expect("restore busy --backup latest --as twin", 0, &[])?;
+    expect_limits(case, "twin").await?;
+    case.expect("tenant delete twin --confirm twin", 0, &[])?;
+    case.expect("tenant undelete twin", 0, &[])?;
+    expect_limits(case, "twin").await?;
+    case.expect("tenant set twin --allow-region eu", 0, &["8.0 MiB, then no growth"])?;
+    case.expect("tenant move twin --to eu", 0, &[])?;
+    expect_limits(case, "twin").await?;
+    case.expect("tenant delete twin --confirm twin --no-backup", 0, &[])?;
+    case.expect("tenant set busy --quota 1GB", 0, &[]).map(drop)
+}
+
+async fn database_settings(case: &Channel<'_>) -> Result<()> {
+    let set = |settings: &str| format!("tenant set busy --database-setting {settings}");
+    let own = "SELECT count(*) FROM pg_db_role_setting, unnest(setconfig) AS one \
+        WHERE setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database()) AND one = 'jit=on'";
+    case.expect(&set("fsync=off"), 2, &["busy was not changed"])?;
+    case.expect(&set("jit=on --label a=b"), 2, &["cannot be combined"])?;
+    case.expect(&set("jit=perhaps"), 8, &["DATABASE_SETTING"])?;
+    case.expect(&set("jit=on --dry-run"), 0, &["jit=on", "nothing was changed"])?;
+    ensure!(case.admin.json("tenant get busy", 0)?["database_settings"]["jit"].is_null());
+
+    case.expect(&set("JIT=on"), 0, &["jit=on"])?;
+    case.expect_sql("busy", own, "1").await?;
+    case.expect("isolation scan busy", 0, &[])?;
+    case.expect("group config set vn-1 jit=off --dry-run", 0, &["keep their own jit: busy;"])?;
+
+    // The backup and the replaced databases have the setting, but neither brings it back.
+    case.expect("backup create busy", 0, &[])?;
+    case.expect(&set("jit="), 0, &[])?;
+    for command in ["restore undo busy --confirm busy", "restore busy --backup latest --confirm busy"] {
+        case.expect(command, 0, &[])?;
+        case.expect_sql("busy", own, "0").await?;
+    }
+    Ok(())
 }
 
 async fn regions(case: &Channel<'_>) -> Result<()> {

@@ -21,6 +21,8 @@ use crate::machine::operation::{self, Executor, Goal, Operation, StepResult, Ste
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
+use crate::tenant::limits::Limits;
+use crate::tenant::profile::registered::Registered;
 use crate::tenant::{self, Class, Create, Delete, Setting, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
 
@@ -53,6 +55,11 @@ pub struct Profile {
     pub locale: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database_settings: crate::tenant::database_settings::DatabaseSettings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
+    /// The schema version that the tenant is pinned at.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<u32>,
 }
 
 /// The ids and secrets of a new tenant, made before the command is proposed.
@@ -74,6 +81,19 @@ impl Profile {
         }
         let tenant = state.tenant(id)?.clone();
         let slug = Claim::Slug(tenant.slug.clone());
+        let Registered {
+            locale,
+            database_settings,
+            limits,
+            // `State` keeps these after the deletion.
+            encrypted: _,
+            backup_policy: _,
+            is_copy: _,
+            skips_rollouts: _,
+            // The audit log traces a deleted copy; see `lineage`.
+            copy_of: _,
+        } = Registered::of(state, id);
+        let is_complete = state.cluster.version >= version::RELEASE_0_5;
         Ok(Profile {
             claims: tenant.claims.iter().filter(|claim| **claim != slug).cloned().collect(),
             slug: tenant.slug,
@@ -85,8 +105,10 @@ impl Profile {
             connections_max: tenant.connections_max,
             settings: tenant.settings,
             labels: tenant.labels,
-            locale: state.locales.get(id).cloned(),
-            database_settings: state.database_settings.get(id).cloned().unwrap_or_default(),
+            locale,
+            database_settings,
+            limits: limits.filter(|_| is_complete),
+            pinned: Some(tenant.schema.target).filter(|target| is_complete && *target > 0),
         })
     }
 
@@ -100,7 +122,7 @@ impl Profile {
             class: self.class,
             claims: self.claims,
             channel: self.channel,
-            target: 0,
+            target: self.pinned.unwrap_or(0),
             allowlist: self.allowlist,
             connections_max: self.connections_max,
             settings: self.settings,

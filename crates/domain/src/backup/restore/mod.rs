@@ -148,6 +148,9 @@ pub struct Restore {
 pub struct Loaded {
     pub schema_version: u32,
     pub schema_checksum: String,
+    /// The connection limit that a reclaimed database was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<u32>,
     pub rows: u64,
     /// The differences that were accepted. If there are many, only the first few are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -265,6 +268,8 @@ pub(crate) fn clone_tenant(
         display_name: order.slug.to_string(),
         slug: order.slug,
         claims: Vec::new(),
+        // Rollouts leave a copy out anyway, and a pin would keep it from trying the next migration.
+        pinned: None,
         ..Profile::of(state, &order.original)?
     };
     // The copy keeps the original's labels only if policies exist. A policy may use those labels to protect the
@@ -309,8 +314,14 @@ pub(super) fn into_new_tenant(
     mut create: Create,
     restore: Restore,
 ) -> Result<Change, Refusal> {
-    if let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose {
-        create.encrypted = state.encryption.tenants.contains(original);
+    use crate::tenant::profile::registered::Registered;
+    let inherited = match &restore.purpose {
+        Purpose::NewTenant(Some(original)) => Some(Registered::of(state, original).for_copy()),
+        Purpose::Undelete(original) => Some(Registered::of(state, original)),
+        _ => None,
+    };
+    if let Some(inherited) = &inherited {
+        create.encrypted = inherited.encrypted;
     }
     let (tenant, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     // If none of the tenant's regions has a group that can host the copy, use the region that the original is in now.
@@ -332,6 +343,10 @@ pub(super) fn into_new_tenant(
     match chosen {
         Some(group) => tenant::reserve_on(state, at, create, group)?,
         None => tenant::reserve(state, at, create, fallback.as_ref())?,
+    }
+    if let Some(inherited) = inherited.filter(|_| state.cluster.version >= RELEASE_0_5) {
+        let inherited = inherited.fitted_to(state, &state.tenant(&tenant)?.placement.group);
+        inherited.give_to(state, &tenant);
     }
     match &restore.purpose {
         Purpose::NewTenant(Some(_)) => mask::copy::mark(state, &tenant),
@@ -603,7 +618,8 @@ impl Restore {
             Purpose::Replace | Purpose::Recover { .. } => older_schema::of_tenant(state, id, version),
             Purpose::Undelete(_) if !mask::copy::is_copy(state, id) => {
                 let tenant = state.tenant(id).ok()?;
-                older_schema::of_newcomer(state, &tenant.slug, &tenant.schema.channel, version)
+                let pinned = Some(tenant.schema.target).filter(|target| *target > 0);
+                older_schema::of_newcomer(state, &tenant.slug, &tenant.schema.channel, pinned, version)
             }
             _ => None,
         }
@@ -733,7 +749,7 @@ impl Workflow for Restore {
                 let later = loaded.later_versions.iter().filter(|later| **later > loaded.schema_version);
                 state.migrations.set_later(&operation.tenant, later.copied().collect());
             }
-            Ok(())
+            reclaim::keep_connections(state, at, &operation.tenant, loaded.connections)
         } else if operation.is_running(Goal::ListArchive) || operation.is_running(Goal::RestoreServer) {
             // The result may have no list of the archive's databases. `restore_server` returns the list only if the
             // registry asked for it and the agent supports it.

@@ -44,11 +44,11 @@ fn find<'a>(state: &'a State, command: &Command) -> Option<OlderSchema<'a>> {
         Command::Undelete(order) if !copy::is_copy(state, &order.tenant) => {
             let profile = &deleted::get(state, &order.tenant)?.profile;
             let version = version_of(backup::find(state, &order.tenant, None).ok()?);
-            of_newcomer(state, &profile.slug, &profile.channel, version)
+            of_newcomer(state, &profile.slug, &profile.channel, profile.pinned, version)
         }
         Command::SetCopyExpiry(order) if order.go_live && copy::is_copy(state, &order.tenant) => {
             let tenant = state.tenant(&order.tenant).ok().filter(|tenant| tenant.schema.target == 0)?;
-            of_newcomer(state, &tenant.slug, &tenant.schema.channel, tenant.schema.applied)
+            of_newcomer(state, &tenant.slug, &tenant.schema.channel, None, tenant.schema.applied)
         }
         _ => None,
     }
@@ -79,14 +79,15 @@ pub(crate) fn of_tenant<'a>(state: &'a State, id: &TenantId, version: u32) -> Op
     (version < in_use).then_some(OlderSchema { slug, channel, version, in_use })
 }
 
-/// Compares `version` with the version that the channel's new tenants get.
+/// Compares `version` with the pinned version, or else with the version that the channel's new tenants get.
 pub(super) fn of_newcomer<'a>(
     state: &State,
     slug: &'a Slug,
     channel: &'a Name,
+    pinned: Option<u32>,
     version: u32,
 ) -> Option<OlderSchema<'a>> {
-    let in_use = versions::for_new_tenants(state, channel);
+    let in_use = pinned.unwrap_or_else(|| versions::for_new_tenants(state, channel));
     (version < in_use).then_some(OlderSchema { slug, channel, version, in_use })
 }
 

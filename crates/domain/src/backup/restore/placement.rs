@@ -9,6 +9,7 @@ use crate::ids::TenantId;
 use crate::machine::state::State;
 use crate::relocation::server_settings;
 use crate::tenant::Create;
+use crate::tenant::profile::registered::Registered;
 use crate::values::Name;
 
 /// The consequence of an undelete or a copy whose group has other settings than the original's. Empty for other commands.
@@ -28,7 +29,9 @@ fn find(state: &State, command: &Command) -> Option<Consequence> {
     let from = last_group(state, original)?;
     let to = choose(state, &create, original, copy.is_none()).filter(|name| *name != from.name)?;
     let to = state.groups.get(&to)?;
-    let why = changes(state, &create, from, to).or_else(|| server_settings::unknown(state, from, to))?;
+    let why = changes(state, &create, from, to).or_else(|| server_settings::unknown(state, from, to));
+    let quota = Registered::of(state, original).obstacle(state, &to.name);
+    let why = why.into_iter().chain(quota).reduce(|first, second| format!("{first}; {second}"))?;
     Some(Kind::OtherSettings.because(format!("{}: {why}", copy.unwrap_or(&create.slug))))
 }
 
@@ -36,7 +39,10 @@ fn find(state: &State, command: &Command) -> Option<Consequence> {
 /// it changes a setting and a group in the original's region does not. `None` if the usual placement must decide.
 pub(super) fn choose(state: &State, create: &Create, original: &TenantId, is_undelete: bool) -> Option<Name> {
     let last = last_group(state, original).filter(|_| state.cluster.version >= RELEASE_0_5)?;
-    let differs = |to: &Group| changes(state, create, last, to).is_some();
+    let registered = Registered::of(state, original);
+    let differs = |to: &Group| {
+        changes(state, create, last, to).is_some() || registered.obstacle(state, &to.name).is_some()
+    };
     let is_return = |to: &Group| is_undelete && to.name == last.name;
     let usual = group::place(state, create.regions.first()?, create).ok();
     let near = group::place_preferring(state, &last.region, create, |to| (!is_return(to), differs(to)));

@@ -17,6 +17,7 @@ use super::differences::Accept;
 use super::{Purpose, Recover, Restore, Source, interrupted};
 use crate::backup::deleted::marker;
 use crate::backup::{self, wal_archive};
+use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, PlacementNumber, Stamp, TenantId};
 use crate::machine::operation::{self, Goal, Kind};
 use crate::machine::refusal::Refusal;
@@ -25,6 +26,7 @@ use crate::relocation::evacuation::{self, Plan, Recovery};
 use crate::relocation::{unknown_databases, whole_server};
 use crate::schema;
 use crate::tenant::erasure::erase;
+use crate::tenant::profile::registered::Registered;
 use crate::tenant::{self, Create, Status, Tenant};
 use crate::values::Name;
 
@@ -64,7 +66,7 @@ pub fn locate(state: &State, id: &TenantId, named: Option<&Name>) -> Result<(Nam
 }
 
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -> Result<Change, Refusal> {
-    let Reclaim { create, group, accept_differences } = order;
+    let Reclaim { mut create, group, accept_differences } = order;
     let (id, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     check_not_deleted(state, &id)?;
     let recovery = state.group(&group)?.fenced.then(|| recovery_of(state, &group)).transpose()?;
@@ -78,8 +80,17 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
             Recover { tenant: id, operation, from, to: target, from_backup: false, accept_differences };
         return super::recover(state, at, actor, order, Some(source));
     }
+    let known = state.tenants.get(&id).filter(|_| state.cluster.version >= RELEASE_0_5);
+    let known = known.map(|known| {
+        (create.connections_max, create.target) = (known.connections_max, known.schema.target);
+        let registered = Registered::of(state, &id);
+        Registered { locale: create.locale.clone().or(registered.locale), ..registered }
+    });
     replace_unfinished(state, at, &id)?;
     tenant::reserve_on(state, at, create, target)?;
+    if let Some(known) = known {
+        known.give_to(state, &id);
+    }
     backup::edit(state, &id, |catalog| catalog.deleted = None);
     // A client may still hold the tenant's former placement, and ignores a placement with a lower number.
     let number = PlacementNumber(state.revision.next().0);
@@ -91,6 +102,24 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
     let source = find_source(state, state.tenant(&id)?, &group, recovery.as_ref(), &operation)?;
     let restore = Restore::new(source, Purpose::Reclaim).accepting(accept_differences);
     restore.start(state, at, actor, operation, id, scheduling)
+}
+
+/// Gives a reclaimed tenant the connection limit that was found in its database, and makes its agent enforce it.
+pub(super) fn keep_connections(
+    state: &mut State,
+    at: Stamp,
+    id: &TenantId,
+    found: Option<u32>,
+) -> Result<(), Refusal> {
+    let Some(connections) = found.filter(|found| (1..=1000).contains(found)) else {
+        return Ok(());
+    };
+    state.tenant_limits.entry(id.clone()).or_default();
+    let kept = state.edit_tenant(id, at, |tenant| {
+        tenant.connections_max = connections;
+        Ok(())
+    });
+    kept.map(drop)
 }
 
 /// Where the database comes from. `recovery` is set if `group` is lost.

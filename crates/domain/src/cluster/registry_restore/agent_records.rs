@@ -23,7 +23,9 @@ impl<'a> RecordsBySubject<'a> {
         for statement in statements {
             let subject = statement.said.subject();
             let version = versions.entry((subject.clone(), statement.revision)).or_insert(&statement.said);
-            if **version != statement.said {
+            // Agents of two releases get the same revision with and without `registered`.
+            let common = |body: &StatementBody| body.clone().without_registered();
+            if **version != statement.said && common(version) != common(&statement.said) {
                 forked.insert(subject.clone());
             }
             let known = newest.entry(statement.agent.clone()).or_default();
@@ -38,7 +40,11 @@ impl<'a> RecordsBySubject<'a> {
             by_subject.entry(subject).or_default().push(statement);
         }
         for all in by_subject.values_mut() {
-            all.sort_by_key(|record| std::cmp::Reverse(record.revision));
+            all.sort_by_key(|record| {
+                let is_full =
+                    matches!(&record.said, StatementBody::Hosts(hosted) if hosted.registered.is_some());
+                std::cmp::Reverse((record.revision, is_full))
+            });
         }
         RecordsBySubject { by_subject, forked, newest }
     }

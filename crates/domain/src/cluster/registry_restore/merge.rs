@@ -192,7 +192,7 @@ fn take_over(
         unready: known.as_ref().and_then(|known| known.unready.clone()),
         dispute: (!lost.is_empty()).then(|| Box::new(RestoreConflict { clashes: Vec::new(), claims: lost })),
         audit_key,
-        id,
+        id: id.clone(),
         slug: hosted.slug,
         status,
         access_mode: hosted.access_mode,
@@ -214,6 +214,9 @@ fn take_over(
         modified: state.revision.next(),
         digest: CachedDigest::default(),
     });
+    if let Some(registered) = hosted.registered {
+        registered.give_to(state, &id);
+    }
 }
 
 fn unplace(state: &mut State, known: &Tenant) {

@@ -229,7 +229,7 @@ impl Command {
             Command::Webhook(order) => order.apply(state, at, actor).map(plain),
             Command::Backup(command) => command.apply(state, at, actor),
             Command::Migration(order) => migration::apply(state, at, actor, order),
-            Command::Usage(order) => order.apply(state, at),
+            Command::Usage(order) => order.apply(state, at, actor),
             Command::ReportDamage(order) => crate::group::integrity::apply(state, at, order).map(plain),
             Command::AuditStore(order) => Ok(plain(order.apply(state, at))),
             Command::Keys(order) => order.apply(state, at).map(plain),
@@ -480,6 +480,7 @@ impl Command {
             Command::ReportStep(report) =>
                 Description::new(OLDEST, "step.report", Requirement::Agent(&report.agent), Effect::Plain)
                     .since_if(RELEASE_0_1, report.result.is_some())
+                    .since_if(RELEASE_0_5, matches!(&report.result, Some(StepResult::DatabaseLoaded(loaded)) if loaded.connections.is_some()))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::ArchiveListed(_) | StepResult::StatementsCleared)))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::SourceClosed(_))))
                     .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::StreamsMarked(_))))

@@ -264,6 +264,7 @@ impl TestCluster {
                 Some(StepResult::DatabaseLoaded(Loaded {
                     schema_version: LOADED_VERSION,
                     schema_checksum: "10aded".into(),
+                    connections: None,
                     rows: 42,
                     differences: Vec::new(),
                     later_versions: Vec::new(),

@@ -357,6 +357,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let steps = [world.start_backup(2).unwrap(), world.start_restore(1, Point::Latest).unwrap()];
     let differing = super::differences::loaded_with_difference(&world, &steps[1]);
     commands.push(("ReportStep.DatabaseLoaded.differences", differing));
+    let reclaimed = crate::tenant::registered::with_connections(&world, &steps[1]);
+    commands.push(("ReportStep.DatabaseLoaded.connections", Command::ReportStep(reclaimed)));
     let with_gap = super::differences::loaded_with_gap(&world, &steps[1]);
     commands.push(("ReportStep.DatabaseLoaded.later_versions", with_gap));
     let [taken, loaded] = steps.map(|id| Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()));

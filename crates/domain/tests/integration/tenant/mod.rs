@@ -10,5 +10,6 @@ pub mod lineage;
 pub mod locale;
 mod location_history;
 pub mod maintenance;
+pub mod registered;
 pub mod rotation;
 mod sources;

@@ -3,21 +3,19 @@
 //! The order gives a guarantee: if an agent holds a record, then every earlier record for that agent has been sent too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use reeve_convert::BadField;
 use reeve_convert::signed_record as signed;
 use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::group::Group;
-use reeve_domain::tenant::adoption::Adoption;
+use reeve_domain::tenant::profile::registered::Registered;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};
 use reeve_pki::Credentials;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::v1::{HeldRecord, Records};
+use reeve_proto::v1::{HeldRecord, MemberFacts, Records};
 use tonic::Status;
 
 /// The shortest pause between two scans of State for records to send. The pause lets a burst of changes be sent
@@ -38,10 +36,10 @@ const HELD_MAX: usize = 50_000;
 pub(in crate::api) struct DeliveredRecords {
     group: Revision,
     tenants: BTreeMap<TenantId, Revision>,
-    /// The tenants at the last scan.
-    seen: Option<OrdMap<TenantId, Arc<Tenant>>>,
-    /// The adoptions at the last scan.
-    seen_adoptions: OrdMap<TenantId, Adoption>,
+    /// The State at the last scan.
+    seen: Option<State>,
+    /// Whether the agent has [`agent_record::CAPABILITY`].
+    reads_registered: bool,
 }
 
 impl DeliveredRecords {
@@ -55,7 +53,7 @@ impl DeliveredRecords {
             group: Revision(0),
             tenants: BTreeMap::new(),
             seen: None,
-            seen_adoptions: OrdMap::new(),
+            reads_registered: false,
         };
         for (at, record) in held.iter().enumerate().filter(|(_, record)| !record.gone) {
             let revision = Revision(record.revision);
@@ -73,6 +71,13 @@ impl DeliveredRecords {
             }
         }
         Ok(delivered)
+    }
+
+    /// Notes what the agent can read. Pass the facts of its `Hello`, because those in State may still be of the
+    /// release that it ran before.
+    pub(in crate::api) fn for_agent(self, facts: Option<&MemberFacts>) -> DeliveredRecords {
+        let mut capabilities = facts.into_iter().flat_map(|facts| &facts.steps);
+        DeliveredRecords { reads_registered: capabilities.any(|one| one == agent_record::CAPABILITY), ..self }
     }
 
     /// Returns the records that the agent lacks, in order and in batches, and marks them as delivered.
@@ -104,10 +109,9 @@ impl DeliveredRecords {
                 StatementBody::Gone(_) => self.tenants.remove(&id),
                 StatementBody::Hosts(_) | StatementBody::Group(_) => self.tenants.insert(id, revision),
             };
-            all.push((revision, body));
+            all.push((revision, if self.reads_registered { body } else { body.without_registered() }));
         }
-        self.seen = Some(state.tenants.clone());
-        self.seen_adoptions = state.adoptions.clone();
+        self.seen = Some(state.clone());
         all.sort_by_key(|(revision, _)| *revision);
         while !all.is_empty() {
             let rest = all.split_off(all.len().min(BATCH_MAX));
@@ -123,7 +127,7 @@ impl DeliveredRecords {
             return placed.chain(self.tenants.keys()).cloned().collect();
         };
         let is_elsewhere = |tenant: &Tenant| tenant.placement.group != group.name;
-        let changed = seen.diff(&state.tenants).filter_map(|change| match change {
+        let changed = seen.tenants.diff(&state.tenants).filter_map(|change| match change {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => Some(id),
             // Skip the tenants of other groups first. This check must be cheap, because every agent's session runs it
             // for every changed tenant.
@@ -131,7 +135,8 @@ impl DeliveredRecords {
             // The record is unchanged since the last scan, so it was already delivered.
             DiffItem::Update { old, new }
                 if agent_record::says_the_same(old.1, new.1)
-                    && self.seen_adoptions.get(new.0) == state.adoptions.get(new.0) =>
+                    && seen.adoptions.get(new.0) == state.adoptions.get(new.0)
+                    && Registered::of(seen, new.0) == Registered::of(state, new.0) =>
             {
                 None
             }

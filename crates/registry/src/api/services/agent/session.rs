@@ -110,7 +110,7 @@ impl Session {
         };
         parse::short_text("hello.boot_id", &hello.boot_id)?;
         parse::short_text("hello.version", &hello.version)?;
-        let held = DeliveredRecords::parse(&hello.held_records)?;
+        let held = DeliveredRecords::parse(&hello.held_records)?.for_agent(hello.facts.as_ref());
         let hello_facts = SessionFacts::default().updated(hello.facts.clone())?;
         self.welcome(hello, outbox).await?;
         let orders = self.orders(outbox);

@@ -1,7 +1,7 @@
 //! Tests of when the registry sends a tenant's record to an agent, and when it wakes the agents' sessions.
 
 use futures::FutureExt;
-use reeve_domain::cluster::agent_record::StatementBody;
+use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, State, TenantId};
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
@@ -82,4 +82,23 @@ async fn agent_sessions_are_woken_by_steps_and_new_principals_but_not_by_a_suspe
 
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
     assert!(wakes(before), "a new principal must wake the sessions");
+}
+
+#[tokio::test]
+async fn a_changed_locale_reaches_only_an_agent_that_can_read_it() {
+    let (world, _hand, created) = onboarding("cho-ray").await;
+    let id = TenantId::parse(&created.tenant.unwrap().id).unwrap();
+    let before = world.state();
+    let mut after = before.clone();
+    after.locales.insert(id.clone(), "vi-VN".to_owned());
+    std::sync::Arc::make_mut(after.tenants.get_mut(&id).unwrap()).modified = before.revision.next();
+    let group = after.group_of_agent(&Name::parse("vn-1").unwrap()).unwrap();
+    for (capability, expected) in [(agent_record::CAPABILITY, Some("vi-VN")), ("usage", None)] {
+        let facts = v1::MemberFacts { steps: vec![capability.to_owned()], ..Default::default() };
+        let mut delivered = DeliveredRecords::parse(&[]).unwrap().for_agent(Some(&facts));
+        delivered.lacking(&before, group);
+        let sent = delivered.lacking(&after, group).concat();
+        let [(_, StatementBody::Hosts(hosted))] = sent.as_slice() else { panic!("{sent:?}") };
+        assert_eq!(hosted.registered.as_ref().map(|known| known.locale.as_deref().unwrap()), expected);
+    }
 }

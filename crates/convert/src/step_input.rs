@@ -155,6 +155,7 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
             schema_version: task.schema_version,
         }),
         (Task::Seal(task), Goal::SealDatabase) => Input::SealDatabase(v1::SealDatabase { force: task.force }),
+        (Task::Configure(task), _) => Input::ChangeSettings(change_settings(state, operation, task)?),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
         (Task::TrialLoad(trial), Goal::LoadDatabase) => {
@@ -176,6 +177,21 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
         (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
         _ => return None,
     })
+}
+
+/// A setting that the tenant gives up gets its channel's value, if the channel has one.
+fn change_settings(
+    state: &State,
+    operation: &Operation,
+    task: &reeve_domain::tenant::configure::Configure,
+) -> Option<v1::ChangeSettings> {
+    let channel = state.schemas.get(&state.tenants.get(&operation.tenant)?.schema.channel);
+    let of_channel = channel.map(|channel| crate::agent::channel_settings(channel)).unwrap_or_default();
+    let changes = task.changes.iter().map(|(name, value)| {
+        let value = of_channel.get(name).filter(|_| value.is_empty()).unwrap_or(value);
+        (name.clone(), value.clone())
+    });
+    Some(v1::ChangeSettings { database_settings: changes.collect() })
 }
 
 fn mark_deletion(state: &State, operation: &Operation) -> Option<v1::MarkDeletion> {
@@ -247,6 +263,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             Input::ReplaceServer(restore_server(state, operation, server))
         }
         (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
+            reports_connections: restore.purpose == Purpose::Reclaim && state.cluster.version >= RELEASE_0_5,
             has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
             deletion: check_deletion(state, operation, is_reclaim),
             is_reclaim,
@@ -489,6 +506,7 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             StepResult::DatabaseLoaded(Loaded {
                 schema_version: loaded.schema_version,
                 schema_checksum: loaded.schema_checksum,
+                connections: loaded.connections,
                 rows: loaded.rows,
                 later_versions: loaded.later_versions.into_iter().take(LATER_VERSIONS_MAX).collect(),
                 differences: loaded

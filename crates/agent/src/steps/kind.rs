@@ -84,6 +84,7 @@ impl StepKind {
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
+            reeve_domain::cluster::agent_record::CAPABILITY,
             differences::CAPABILITY,
             differences::DEFINITIONS_CAPABILITY,
             reeve_domain::relocation::online::switch::COMPARE_CAPABILITY,
@@ -184,6 +185,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::OpenDoors
         | Goal::Audit
         | Goal::ChangeDoors
+        | Goal::ChangeSettings
         | Goal::PrepareLogin
         | Goal::RetireLogin
         | Goal::CloseDoors

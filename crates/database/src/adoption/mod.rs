@@ -10,7 +10,7 @@
 //! | `renaming` | Decides which role replaces which, in both directions |
 //! | `gains` | Finds what an old login would gain from the roles that are mapped with its own |
 //! | `review`, `obstacles`, `history` | Find the obstacles, and describe the changes |
-//! | `record` | Keeps the former owners, grants and settings on the server |
+//! | `record`, `settings` | Keep the former owners, grants and settings on the server |
 //! | `take_over`, `release` | Change the database, one object at a time with `apply` |
 //! | `catch_up` | Follows what the old logins change afterwards |
 //! | `old_tool` | Lets the team's migration tool go on working |
@@ -38,6 +38,7 @@ mod renaming;
 mod restore;
 mod review;
 mod session_counts;
+mod settings;
 mod survey;
 mod take_over;
 
@@ -49,6 +50,7 @@ pub use self::release::release;
 pub use self::restore::{prepare_swap, recorded_profile};
 pub use self::review::{Request, Review, review};
 pub use self::session_counts::{SessionCounts, session_counts};
+pub(crate) use self::settings::record_settings;
 pub use self::survey::databases;
 pub use self::take_over::{Kept, take_over};
 

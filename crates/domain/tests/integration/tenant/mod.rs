@@ -2,6 +2,7 @@
 
 pub mod adoption;
 pub mod claims;
+pub mod configure;
 pub mod counts;
 pub mod erase;
 pub mod isolation;
@@ -10,6 +11,7 @@ pub mod locale;
 mod location_history;
 pub mod maintenance;
 mod profile;
+pub mod registered;
 pub mod rotation;
 pub mod slots;
 mod sources;

@@ -58,7 +58,6 @@ kinds! {
     SlotLoss: "slot_loss", "drop-slots", "A logical replication slot is dropped, and its consumer must start again";
     SameDisk: "same_disk", "allow-same-disk", "Backups are kept on the same disk as the data";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
-    OtherSettings: "other_settings", "allow-other-settings", "A tenant gets another time zone, or another setting that changes what SQL means";
     OldLoginInUse: "old_login_in_use", "force", "An adopted database refuses an old login that may still be in use";
     OtherSettings: "other_settings", "allow-other-settings", "A tenant loses its locale, its time zone or another setting, because the target cannot take it";
     QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";

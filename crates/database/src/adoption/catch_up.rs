@@ -5,7 +5,7 @@ use reeve_domain::TenantId;
 use reeve_proto::v1::LoadDatabase;
 use sqlx::PgConnection;
 
-use super::apply::{Editor, GONE};
+use super::apply::Editor;
 use super::gains::Gains;
 use super::logins::enlist;
 use super::poolers::Poolers;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::Profile;
-pub(super) use reeve_domain::tenant::profile::Setting;
 use serde::Deserialize;
 
 use super::objects::from_json;

@@ -84,7 +84,7 @@ pub(super) async fn check(context: &Context<'_>, incoming: &str) -> Result<(), E
     let Ok((replaced, denied)) = read else {
         return Ok(());
     };
-    let mut session = sequences::session(server, incoming).await?;
+    let mut session = server.control_even_if_closed(incoming).await?;
     let (restored, _) = sequences::read(&mut session).await?;
     let _ = session.close().await;
     let (_, left_out) = plan::advance(&restored, &replaced);

@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::fleet::{Fleet, GROUPS};
-use crate::fixture::wait;
+use crate::fixture::{loss, wait};
 
 #[derive(Debug)]
 pub struct Tenant {
@@ -145,7 +145,7 @@ impl<'a> History<'a> {
         let tenant = &mut self.tenants[index];
         let last = tenant.states.len() - 1;
         if action == Backup {
-            tenant.backups.push((self.fleet.back_up(&tenant.slug)?, last));
+            tenant.backups.push((loss::back_up(self.fleet.user, &tenant.slug)?, last));
         } else {
             self.fleet.user.ok(&words)?;
         }
@@ -221,7 +221,8 @@ impl<'a> History<'a> {
     }
 
     fn archive(&mut self, group: usize) -> Result<()> {
-        self.fleet.archive(group)?;
+        let (name, folder) = GROUPS[group];
+        loss::archive(self.fleet.user, name, folder)?;
         for tenant in self.tenants.iter_mut().filter(|tenant| tenant.group == group) {
             let acknowledged = tenant.states.iter().rposition(|state| state.acknowledged.is_some());
             tenant.stored = tenant.stored.max(acknowledged);
@@ -231,7 +232,7 @@ impl<'a> History<'a> {
 
     /// A restore has reached the store once the registry's backup records it, because its backup is there already.
     fn note_registry_backup(&mut self) -> Result<()> {
-        let saved = self.fleet.registry_saved()?;
+        let saved = loss::registry_saved(self.fleet.user)?;
         for tenant in &mut self.tenants {
             let is_saved =
                 |position: &usize| tenant.states[*position].acknowledged.is_some_and(|at| at < saved);

@@ -203,6 +203,8 @@ install_key_services() {
 }
 run_newest() {
     local bin status=0 none=fail
+    local tests='package(=reeve-agent) | package(=reeve-database) | package(=reeve-cli) & test(/^external::/)'
+    tests+=' | package(=reeve-deploy) & test(/^lifecycle::(a_few|many)_seeds_/)'
     bin=$(scripts/postgres.sh) || status=$?
     if [ $status = 3 ]; then
         echo "the agent's tests on PostgreSQL 18: install the package postgresql-18, or micromamba" >>"$REEVE_NOT_PLAYED"
@@ -212,8 +214,7 @@ run_newest() {
     "$bin/postgres" --version
     if is_selection || [ -n "$shard" ] || $only_failed; then none=pass; fi
     PATH=$bin:$PATH REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin TMPDIR=$(memory_or_disk) \
-        nextest tests-postgres-18 tests-postgres-18 \
-        "(package(=reeve-agent) | package(=reeve-database) | package(=reeve-cli) & test(/^external::/)) & kind(test) & $filter" --no-tests=$none
+        nextest tests-postgres-18 tests-postgres-18 "($tests) & kind(test) & $filter" --no-tests=$none
 }
 judge_leaks() {
     awk '
@@ -236,7 +237,7 @@ report_coverage() {
     scripts/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
 }
 check_leaks() { judge_leaks || failed+=(secrets); }
-has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|cli|database)\  ]]; }
+has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|cli|database|deploy)\  ]]; }
 
 mkdir -p "$reports" "$failures"
 if $only_failed && [ -z "$(ls -A "$failures")" ]; then

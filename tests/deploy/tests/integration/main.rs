@@ -6,6 +6,7 @@ mod files;
 mod fixture;
 mod hosts;
 mod kubernetes;
+mod lifecycle;
 mod monitoring;
 mod packages;
 mod recover;

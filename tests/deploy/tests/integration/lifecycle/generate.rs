@@ -1,0 +1,63 @@
+//! Turns a seed into a sequence.
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+
+use super::sequence::Operation::{self, *};
+use super::sequence::{Account, Origin, Place, Sequence, Stage, State};
+
+/// This many sequences share a fleet. So do the seeds from each multiple of it, because they have the same account.
+pub const BATCH: u64 = 25;
+/// How many operations follow the one that makes the tenant.
+const LENGTH: usize = 8;
+
+pub fn sequence(seed: u64) -> Sequence {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let account = if (seed / BATCH).is_multiple_of(2) { Account::Superuser } else { Account::Ordinary };
+    let origin = *[Origin::New, Origin::Icu, Origin::IcuNumeric, Origin::LibcC].choose(&mut rng).unwrap();
+    let (mut state, mut operations) = (State::new(origin), Vec::new());
+    while operations.len() <= LENGTH {
+        let weigh = |next: &Operation| state.after(*next).map_or(0, |_| weight(*next, state, &operations));
+        let next = *Operation::ALL.choose_weighted(&mut rng, weigh).unwrap();
+        state = state.after(next).unwrap();
+        operations.push(next);
+    }
+    Sequence { account, origin, operations }
+}
+
+/// An operation that is valid in few states weighs more there. One that ends an adoption for good weighs less.
+fn weight(next: Operation, state: State, earlier: &[Operation]) -> u32 {
+    match next {
+        _ if earlier.last() == Some(&next) => 0,
+        Deploy if earlier.is_empty() || state.is_tool_ahead => 0,
+        Failover if state.place != Place::Managed || earlier.contains(&Failover) => 0,
+        // No move, failover or recovery can follow an upgrade.
+        Upgrade if earlier.len() < LENGTH - 2 => 0,
+        Copy | Undelete if state.stage == Stage::Adopted => 1,
+        Rollout if state.is_tool_ahead => 9,
+        Adopt | Undo => 12,
+        Seal | Deploy => 10,
+        Release => 6,
+        Import | ImportFollowing | Failover | Upgrade => 5,
+        Create | Rollout | Restore | Move | MoveOffline | MoveOut => 3,
+        RestoreFirst | Copy | TryCopy | Undelete | Recover => 2,
+    }
+}
+
+#[test]
+fn the_seeds_give_valid_sequences_that_reach_every_operation_often() {
+    let sequences: Vec<Sequence> = (0..200).map(sequence).collect();
+    for one in &sequences {
+        assert!(one.is_valid() && one.operations.len() == 1 + LENGTH, "{one}");
+        assert_eq!(one.to_string().parse::<Sequence>().unwrap(), *one);
+    }
+    let quick = super::QUICK_SEEDS.map(sequence);
+    assert!(quick.iter().all(|one| one.account == Account::Superuser), "the quick seeds need two fleets");
+    for operation in Operation::ALL {
+        let count = |all: &[Sequence]| all.iter().filter(|one| one.operations.contains(&operation)).count();
+        assert!(count(&sequences) >= 30, "only {} of 200 sequences have {operation:?}", count(&sequences));
+        assert!(count(&quick) > 0, "no quick seed has {operation:?}");
+    }
+    assert!("Superuser,Icu,Adopt,Move".parse::<Sequence>().is_err(), "an unsealed tenant cannot move");
+}

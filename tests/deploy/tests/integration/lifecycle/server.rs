@@ -82,10 +82,8 @@ impl Server {
             format!("CREATE DATABASE {database} OWNER {OWNER} TEMPLATE template0 ENCODING 'UTF8' {locale};");
         script.extend(settings.iter().map(|setting| alter(database, setting)));
         if origin != Origin::New {
-            script += &format!(
-                "ALTER ROLE {RESTRICTED} IN DATABASE {database} SET datestyle = 'German';
-                ALTER ROLE {RESTRICTED} IN DATABASE {database} SET work_mem = '2MB';"
-            );
+            // An import could not keep a role's setting that changes what SQL means, and would ask.
+            script += &format!("ALTER ROLE {RESTRICTED} IN DATABASE {database} SET work_mem = '2MB';");
         }
         script += &format!("\n\\connect {database}\n");
         if origin != Origin::New && self.old_logins().contains(&POOLER) {

@@ -57,12 +57,13 @@ impl MigrationService for MigrationHandler {
         let found = self.ctx.find_operation(&answered.state, operation).await?;
         let task = found.as_ref().and_then(|operation| Migrate::of(operation));
         let (from_version, to_version) = task.map_or((0, 0), |task| (task.from, task.target));
+        let marks_only = task.is_some_and(|task| task.mark.is_some());
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::MigrateTenantResponse {
             operation: found.map(|operation| liveness.operation(&operation)),
             from_version,
             to_version,
-            marks_only: task.is_some_and(|task| task.mark.is_some()),
+            marks_only,
         }))
     }
 

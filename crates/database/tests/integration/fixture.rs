@@ -248,6 +248,7 @@ pub async fn refusal(session: &mut PgConnection, sql: &str) -> String {
 
 pub fn channel_of(layout: Layout, versions: Vec<Migration>) -> Channel {
     Channel {
+        trial_adds_after: None,
         layout,
         versions,
         setup: layout.into(),

@@ -21,6 +21,7 @@ fn restore(operation: OperationId, drop_slots: bool) -> Command {
         tenant: tenant(1),
         operation,
         drop_slots,
+        refuses_reused_ids: false,
         point: Point::Latest,
         confirm: "cho-ray".into(),
         turn: Default::default(),
@@ -31,7 +32,14 @@ fn restore(operation: OperationId, drop_slots: bool) -> Command {
 
 fn undo(operation: OperationId, drop_slots: bool) -> Command {
     let (confirm, turn) = ("cho-ray".into(), Default::default());
-    Command::Backup(Backup::UndoRestore(Undo { tenant: tenant(1), operation, drop_slots, confirm, turn }))
+    Command::Backup(Backup::UndoRestore(Undo {
+        tenant: tenant(1),
+        operation,
+        drop_slots,
+        refuses_reused_ids: false,
+        confirm,
+        turn,
+    }))
 }
 
 fn move_offline(operation: OperationId, drop_slots: bool) -> Command {
@@ -44,6 +52,7 @@ fn go_back(operation: OperationId, drop_slots: bool) -> Command {
         tenant: tenant(1),
         operation,
         drop_slots,
+        refuses_reused_ids: false,
         confirm: "cho-ray".into(),
         compare_only: false,
         accept_differences: Accept::Nothing,

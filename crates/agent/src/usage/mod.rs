@@ -1,7 +1,7 @@
 //! Measures disks and load, applies tenants' limits, and answers questions about sessions.
 //!
 //! ```text
-//! sampler (every 5 s) ─► Sample ─► sync (every second) ◄─► the registry's leader
+//! sampler (every 5 s) ─► Sample ─► sync and listen ◄─────► the registry's leader
 //!                          ├─► /metrics     └─► orders
 //!                          ├─► history              │
 //!                          └─► limits, moves ◄────┘
@@ -37,9 +37,9 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::limits::Quota;
 use reeve_host::disk::usage::Disks;
 use reeve_proto::v1;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use self::history::History;
@@ -50,9 +50,8 @@ use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
-/// How often the agent syncs with the registry. An operator's query about sessions waits at most this long to reach
-/// the agent.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// How often the agent asks for questions if the registry fails, or is too old to wait for one.
+const LISTEN_EVERY: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// A provider may forbid listing temporary files, and PostgreSQL logs each refusal.
 const LIST_FILES_AGAIN_AFTER: Duration = Duration::from_secs(300);
@@ -195,6 +194,28 @@ async fn clear_statements(hosting: Hosting) {
     }
 }
 
+/// Keeps a call open, in which the registry sends a question at once. Reports and answers use calls of their own,
+/// because cancelling this one could lose a question.
+async fn listen(api: Api, questions: mpsc::Sender<Vec<v1::ActivityQuestion>>) {
+    loop {
+        let (mut usage, began) = (api.usage(), Instant::now());
+        let request = v1::SyncUsageRequest { wait_for_question: true, ..Default::default() };
+        let received = match timeout(SYNC_TIMEOUT, usage.sync_usage(request)).await {
+            Ok(Ok(response)) => response.into_inner().questions,
+            failed => {
+                debug!(error = ?failed.map(Result::err), "cannot fetch the registry's questions");
+                Vec::new()
+            }
+        };
+        if received.is_empty() {
+            sleep_until(began + LISTEN_EVERY).await;
+        } else {
+            // This fails only while the agent stops.
+            let _ = questions.send(received).await;
+        }
+    }
+}
+
 async fn sync(
     executor: Arc<StepExecutor>,
     api: Api,
@@ -207,10 +228,12 @@ async fn sync(
     let mut answering = JoinSet::new();
     let hosting = executor.hosting.clone();
     let (adviser, adoptions) = (advice::Adviser::new(hosting.clone()), adoption::Adoptions::new(executor));
+    let (to_sync, mut heard) = mpsc::channel(1);
+    hosting.tasks().spawn("usage questions", listen(api.clone(), to_sync));
     loop {
-        let mut request = v1::SyncUsageRequest::default();
+        let (mut request, mut questions) = (v1::SyncUsageRequest::default(), Vec::new());
         tokio::select! {
-            () = tokio::time::sleep(SYNC_EVERY) => {}
+            Some(received) = heard.recv() => questions = received,
             Ok(()) = samples.changed() => {
                 let sample = samples.borrow_and_update().clone();
                 request.report = Some(convert::report(&sample.report));
@@ -218,22 +241,26 @@ async fn sync(
                 request.absent_tenants = history.absent(&sample);
             }
             Some(Ok((id, answer))) = answering.join_next() => drop(request.answers.insert(id, answer)),
+            else => std::future::pending::<()>().await,
         }
-        let (mut usage, asked) = (api.usage(), Instant::now());
-        let response = match timeout(SYNC_TIMEOUT, usage.sync_usage(request)).await {
-            Ok(Ok(response)) => response.into_inner(),
-            failed => {
-                debug!(error = ?failed.map(Result::err), "SyncUsage failed");
-                continue;
+        if questions.is_empty() {
+            let (mut usage, asked) = (api.usage(), Instant::now());
+            let response = match timeout(SYNC_TIMEOUT, usage.sync_usage(request)).await {
+                Ok(Ok(response)) => response.into_inner(),
+                failed => {
+                    debug!(error = ?failed.map(Result::err), "SyncUsage failed");
+                    continue;
+                }
+            };
+            history.forget(&response.deleted_tenants);
+            if let Some(orders) = response.orders {
+                publish_moves.send_replace(Some(OpenMoves::new(asked, &orders.open_moves)));
+                let orders = Arc::new(Orders::from(orders));
+                publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
             }
-        };
-        history.forget(&response.deleted_tenants);
-        if let Some(orders) = response.orders {
-            publish_moves.send_replace(Some(OpenMoves::new(asked, &orders.open_moves)));
-            let orders = Arc::new(Orders::from(orders));
-            publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
+            questions = response.questions;
         }
-        for question in response.questions {
+        for question in questions {
             if let Some(asked) = question.advice.clone() {
                 let adviser = adviser.clone();
                 answering.spawn(async move { (question.id, adviser.answer(asked).await) });

@@ -15,8 +15,8 @@ use tracing::debug;
 
 use crate::hosting::Hosting;
 
-/// A dry run has four seconds for two questions, one after the other.
-const ANSWER_WITHIN: Duration = Duration::from_millis(1_000);
+/// The registry waits four seconds for the answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const PROFILES_BYTES_MAX: usize = 256 << 10;
 
 /// Limits how many databases all questions together read at once.

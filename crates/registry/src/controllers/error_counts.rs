@@ -21,7 +21,7 @@ use super::rounds::Rounds;
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(2);
-/// How long to wait for the agents' answers. Agents poll for questions every second.
+/// How long to wait for the agents' answers. Older agents poll for questions once a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_ANSWER: &str = "its agent did not answer";

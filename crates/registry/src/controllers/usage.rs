@@ -5,6 +5,7 @@
 //! within seconds.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_domain::group::Group;
@@ -15,7 +16,7 @@ use reeve_domain::relocation::rebalance::Measurements;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State};
 use reeve_proto::v1::{ActivityQuestion, ForeignSlots, MemberActivity};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -25,11 +26,9 @@ use super::{Shared, wall};
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(1);
-/// Agents fetch their questions once a second. A client waits five seconds for a call that changes something.
-const SLOTS_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An agent fetches its questions once a second, and has another second for this one.
-const PROFILES_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// For a question about slots or profiles. A node that has passed it on waits five seconds for the leader.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A cloneable handle on one node's usage reports and queued questions.
 #[derive(Clone, Default)]
@@ -38,6 +37,8 @@ pub struct UsageTracker {
     averages: Shared<Averages>,
     failing: Shared<FailingReports>,
     questions: Shared<BTreeMap<u64, OpenQuestion>>,
+    /// Wakes the agents' calls that wait for a question.
+    asked: Arc<Notify>,
     pub history: HistoryCache,
 }
 
@@ -73,12 +74,12 @@ impl UsageTracker {
     pub async fn profiles(&self, member: Name, question: &[u8]) -> Option<Vec<u8>> {
         let profiles = Some(prost::Message::decode(question).ok()?);
         let answer = self.ask(member, ActivityQuestion { profiles, ..Default::default() });
-        let answer = tokio::time::timeout(PROFILES_TIMEOUT, answer).await.ok()?.ok()?;
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()?;
         answer.profiles.as_ref().map(prost::Message::encode_to_vec)
     }
 
-    /// Queues a question, which the member receives in the response to its next call. Dropping the returned receiver
-    /// withdraws the question.
+    /// Queues a question, which the member receives in the response to a waiting call, or to its next. Dropping the
+    /// returned receiver withdraws the question.
     pub fn ask(&self, member: Name, mut question: ActivityQuestion) -> oneshot::Receiver<MemberActivity> {
         let (answer, receiver) = oneshot::channel();
         let id = rand::random();
@@ -87,13 +88,27 @@ impl UsageTracker {
         let mut questions = self.questions.lock();
         questions.retain(|_, open| !open.answer.is_closed());
         questions.insert(id, open);
+        self.asked.notify_waiters();
         receiver
+    }
+
+    /// Returns as soon as a question has yet to be sent to this member.
+    pub async fn wait_for_question(&self, member: &Name) {
+        let is_due = |open: &OpenQuestion| open.member == *member && open.unsent.is_some();
+        loop {
+            let asked = self.asked.notified();
+            let has_question = self.questions.lock().values().any(is_due);
+            if has_question {
+                return;
+            }
+            asked.await;
+        }
     }
 
     /// Asks a member for the replication slots of other programs. `None` if it does not answer in time.
     pub async fn foreign_slots(&self, member: Name) -> Option<ForeignSlots> {
         let answer = self.ask(member, ActivityQuestion { foreign_slots: true, ..Default::default() });
-        tokio::time::timeout(SLOTS_TIMEOUT, answer).await.ok()?.ok()?.foreign_slots
+        tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()?.foreign_slots
     }
 
     /// Passes a member's answers to the waiting callers, and returns the questions that have not been sent to that
@@ -148,7 +163,24 @@ async fn propose(node: &NodeContext, change: shortage::Report) -> Result<(), Str
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn a_waiting_member_is_woken_only_by_its_own_question() {
+        let tracker = UsageTracker::default();
+        let [member, other] = ["vn-1", "vn-2"].map(|name| Name::parse(name).unwrap());
+        let mut waiting = Box::pin(tracker.wait_for_question(&member));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        let _of_other = tracker.ask(other, ActivityQuestion::default());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        let _answer = tracker.ask(member.clone(), ActivityQuestion::default());
+        assert!(waiting.now_or_never().is_some());
+
+        assert_eq!(tracker.exchange(&member, []).len(), 1);
+        assert!(tracker.wait_for_question(&member).now_or_never().is_none());
+    }
 
     #[test]
     fn a_question_is_sent_once_to_its_member_and_only_that_member_answers_it() {

@@ -139,6 +139,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("answers{}", ANY),
                 ("absent_tenants", ANY),
                 ("absent_tenants[]", ANY),
+                ("wait_for_question", ANY),
             ],
         },
     ]

@@ -124,6 +124,12 @@ fn describe(rpc: &Signature) -> Method {
         false if begins(&["MigrateTenant", "StartRollout", "ExecRollout", "ManageRollout"]) => {
             Some(TRANSFER_TIMEOUT)
         }
+        // A dry run asks the source's agent about the tenants' profiles, and then the target's.
+        false
+            if begins(&["RestoreTenant", "Clone", "DrainGroup", "UpgradeGroup"]) || name == "MoveTenant" =>
+        {
+            Some(TRANSFER_TIMEOUT)
+        }
         // The registry considers all tenants to compute the plan.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
         // The registry has to fetch the signed checkpoint from storage.

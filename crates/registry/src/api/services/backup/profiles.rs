@@ -17,7 +17,8 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// For the source's answer and the target's together.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The wait for the agents ends this long before the call's deadline, which leaves time to respond.
 const MARGIN: Duration = Duration::from_millis(400);
 const OBSTACLES_MAX: usize = 20;

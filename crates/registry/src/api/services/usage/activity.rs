@@ -26,7 +26,7 @@ use crate::api::status;
 use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
-/// How long to wait for the agents' answers. Agents poll for questions every second. The wait must end within five
+/// How long to wait for the agents' answers. Older agents poll once a second. The wait must end within five
 /// seconds, which is the timeout of a call forwarded to the leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The wait for agents ends this long before the call's deadline, so that the response reaches the caller in time.

@@ -1,6 +1,8 @@
 //! Records an agent's usage report, and the agent's answers to the leader's questions about sessions, errors and load.
 //! The response contains the limits of the agent's tenants, and any new questions.
 
+use std::time::Duration;
+
 use reeve_convert::usage as convert;
 use reeve_domain::group::Group;
 use reeve_domain::machine::operation::Task;
@@ -14,6 +16,9 @@ use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
 use crate::policy;
+
+/// Short, because a node that stops waits for its calls, and an agent must soon find a new leader.
+const QUESTION_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) async fn sync(
     ctx: &HandlerContext,
@@ -47,6 +52,13 @@ pub(super) async fn sync(
         ctx.node.usage.record(&state, group, agent.clone(), report);
         if let Some(failing) = &wire.failing {
             record_failing(ctx, &state, group, &agent, failing);
+        }
+    }
+    if wire.wait_for_question {
+        tokio::select! {
+            () = ctx.node.usage.wait_for_question(&agent) => {}
+            () = tokio::time::sleep(QUESTION_WAIT) => {}
+            () = ctx.shutdown.cancelled() => {}
         }
     }
     response.questions = ctx.node.usage.exchange(&agent, wire.answers);

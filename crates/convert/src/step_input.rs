@@ -47,7 +47,7 @@ fn profile_order(state: &State, operation: &Operation) -> v1::ProfileOrder {
     let (source, is_allowed) =
         (arrival::of(state, operation), arrival::allows_other_settings(state, operation));
     let is_arrival = source.is_some();
-    let source = source.unwrap_or_default();
+    let (source, changed) = (source.unwrap_or_default(), arrival::settings_changed(state, operation));
     v1::ProfileOrder {
         is_arrival,
         source_settings: source.inherited.into_iter().collect(),
@@ -56,6 +56,7 @@ fn profile_order(state: &State, operation: &Operation) -> v1::ProfileOrder {
         refuses_obstacles: is_allowed == Some(false),
         is_trial: is_allowed.is_none(),
         reports_settings: is_allowed.is_some() && state.cluster.version >= RELEASE_0_5,
+        settings_changed_ms: changed.into_iter().map(|(name, at)| (name, at.0)).collect(),
     }
 }
 

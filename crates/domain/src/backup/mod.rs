@@ -19,6 +19,7 @@ pub mod take;
 pub mod verify;
 pub mod wal_archive;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use command::Command;
@@ -81,6 +82,9 @@ pub struct Catalog {
     /// What undone moves have left on targets that were fenced or lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<crate::relocation::leftovers::Leftover>,
+    /// When an operator last changed or removed each database setting. An older backup has an outdated value.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings_changed: BTreeMap<String, Stamp>,
 }
 
 /// Names one backup in a store.

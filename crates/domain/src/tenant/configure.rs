@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, Task};
@@ -77,6 +78,8 @@ impl Workflow for Configure {
             return Ok(());
         }
         arrival::record(state, &operation.tenant, &self.changes);
+        let changed = self.changes.keys().map(|name| (name.clone(), at));
+        backup::edit(state, &operation.tenant, |catalog| catalog.settings_changed.extend(changed));
         state.edit_tenant(&operation.tenant, at, |_| Ok(())).map(drop)
     }
 }

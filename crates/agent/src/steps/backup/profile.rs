@@ -42,7 +42,7 @@ pub(super) async fn choose(
 ) -> Result<Wanted, Error> {
     let (server, tenant, order) =
         (context.hosting.server(), context.tenant, load.profile.clone().unwrap_or_default());
-    let recorded = match manifest {
+    let mut recorded = match manifest {
         Some(manifest) => stored::of_manifest(manifest),
         None => {
             let entry =
@@ -51,6 +51,13 @@ pub(super) async fn choose(
         }
     };
     let money_format = recorded.as_ref().and_then(Profile::money_format).map(str::to_owned);
+    if let Some((profile, manifest)) = recorded.as_mut().zip(manifest) {
+        let of_server: DatabaseSettings = order.source_settings.clone().into_iter().collect();
+        let taken_ms = manifest.data_time_micros.unsigned_abs() / 1_000;
+        for (name, _) in order.settings_changed_ms.iter().filter(|(_, at)| **at > taken_ms) {
+            profile.update(name, &tenant.database_settings, &of_server);
+        }
+    }
     let mut obstacles = Vec::new();
     let mut profile = match manifest {
         None => recorded.unwrap_or_default(),

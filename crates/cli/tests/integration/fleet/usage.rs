@@ -210,6 +210,9 @@ async fn database_settings(case: &Channel<'_>) -> Result<()> {
     // The backup and the replaced databases have the setting, but neither brings it back.
     case.expect("backup create busy", 0, &[])?;
     case.expect(&set("jit="), 0, &[])?;
+    case.expect("restore busy --backup latest --as later", 0, &[])?;
+    case.expect_sql("later", own, "0").await?;
+    case.expect("tenant delete later --confirm later --no-backup", 0, &[])?;
     for command in ["restore undo busy --confirm busy", "restore busy --backup latest --confirm busy"] {
         case.expect(command, 0, &[])?;
         case.expect_sql("busy", own, "0").await?;

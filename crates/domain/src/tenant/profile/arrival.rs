@@ -1,9 +1,11 @@
 //! Tells a load what the registry knows about the source of its profile, and records the settings that it has kept.
 
+use std::collections::BTreeMap;
+
 use crate::backup::restore::{Purpose, Restore, Source, placement};
 use crate::cluster::version::RELEASE_0_5;
 use crate::group::Group;
-use crate::ids::TenantId;
+use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::plan::Order;
 use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::state::State;
@@ -71,6 +73,27 @@ fn archive_group<'a>(state: &'a State, restore: &Restore) -> Option<&'a Group> {
         Source::Archive { archive, .. } => state.groups.get(&archive.group),
         _ => None,
     }
+}
+
+/// When an operator last changed or removed each setting of the tenant whose backup the operation loads.
+pub fn settings_changed(state: &State, operation: &Operation) -> BTreeMap<String, Stamp> {
+    let mut tenants = vec![operation.tenant.clone()];
+    if let Some(Task::Restore(restore)) = operation.task.as_deref()
+        && let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose
+    {
+        tenants.push(original.clone());
+    }
+    // A tenant that was undeleted has backups under its former id.
+    for backup in operation.backups() {
+        tenants.push(backup.owner.clone());
+    }
+    let mut changed = BTreeMap::<String, Stamp>::new();
+    for catalog in tenants.iter().filter_map(|id| state.backups.get(id)) {
+        for (name, at) in &catalog.settings_changed {
+            changed.entry(name.clone()).and_modify(|last| *last = (*last).max(*at)).or_insert(*at);
+        }
+    }
+    changed
 }
 
 /// Whether the operation may leave out what its target cannot take. `None` if it only tries a load, so that there is

@@ -102,6 +102,18 @@ impl Profile {
         self
     }
 
+    /// Replaces a setting that an operator has changed or removed since the profile was read. `registered` has the
+    /// tenant's present settings, and `of_server` the values that it now gets without one.
+    pub fn update(&mut self, name: &str, registered: &DatabaseSettings, of_server: &DatabaseSettings) {
+        self.settings.retain(|one| one.role.is_some() || !one.name.eq_ignore_ascii_case(name));
+        if let Some(value) = registered.get(name) {
+            self.settings.push(Setting::of_database(name, value));
+            self.inherited.remove(name);
+        } else if let Some(value) = of_server.get(name) {
+            self.inherited.insert(name.to_owned(), value.clone());
+        }
+    }
+
     /// The profile that a database has while a dump is loaded. It has the dump's format of `money`, and only the
     /// settings that the tenant's functions may read. The extras name tables, so they come later.
     pub fn for_load(&self, money_format: Option<&str>) -> Profile {

@@ -1,8 +1,10 @@
 //! Changing and removing a tenant's own database settings.
 
+use reeve_domain::backup::restore::Point;
 use reeve_domain::group::usage::Order;
 use reeve_domain::machine::operation::{Direction, Goal, Status};
 use reeve_domain::tenant::configure::Start;
+use reeve_domain::tenant::profile::arrival;
 use reeve_domain::{Command, OperationId, Refusal};
 
 use crate::backup::fixture::{assert_refused, cluster, tenant};
@@ -63,4 +65,15 @@ fn a_change_is_stored_only_after_the_agent_has_applied_it() {
 #[test]
 fn a_change_is_refused_if_an_agent_cannot_apply_it() {
     assert_refused(configure(&mut TestCluster::hospital(), "jit=off"), "upgrade agent vn-1");
+}
+
+#[test]
+fn a_load_is_told_which_settings_were_removed() {
+    let mut world = cluster();
+    world.back_up(1);
+    let operation = configure(&mut world, "jit=").unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
+    let restoring = world.start_restore(1, Point::Latest).unwrap();
+    let changed = arrival::settings_changed(&world.state, world.op(&restoring));
+    assert_eq!(Vec::from_iter(changed.keys()), ["jit"]);
 }

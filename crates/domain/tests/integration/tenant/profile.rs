@@ -126,3 +126,18 @@ fn the_registrys_settings_win_unless_the_database_was_adopted() {
         assert!(merged.inherited.is_empty() && merged.own("app.key") == Some("k"), "{merged:?}");
     }
 }
+
+#[test]
+fn a_setting_that_was_changed_or_removed_since_is_not_taken_from_the_backup() {
+    let mut profile = Profile {
+        settings: ["TimeZone", "jit", "work_mem"].map(|name| Setting::of_database(name, "old")).into(),
+        is_adopted: true,
+        ..Profile::default()
+    };
+    let (registered, of_server) = (settings(&[("jit", "on")]), settings(&[("timezone", "UTC")]));
+    for changed in ["timezone", "jit"] {
+        profile.update(changed, &registered, &of_server);
+    }
+    assert_eq!(["timezone", "jit", "work_mem"].map(|one| profile.own(one)), [None, Some("on"), Some("old")]);
+    assert_eq!(profile.inherited, of_server);
+}

@@ -113,7 +113,9 @@ pub fn allows_other_settings(state: &State, operation: &Operation) -> Option<boo
 /// Whether the order creates an empty database that a loaded backup will replace. It gets no locale and no settings, so
 /// that only the load decides about those that the server cannot take.
 pub fn is_placeholder(state: &State, operation: &Operation, order: &Order) -> bool {
-    order.goal == Goal::CreateDatabase
+    // In an older cluster the load's order may come from a node of release 0.4. The load then copies this database's.
+    state.cluster.version >= RELEASE_0_5
+        && order.goal == Goal::CreateDatabase
         && !operation.backups().is_empty()
         && state.groups.get(&order.group).is_some_and(server_settings::keeps_profiles)
 }

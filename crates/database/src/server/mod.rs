@@ -41,7 +41,6 @@ use self::facts::Facts;
 use self::fence::Fence;
 use self::settings::{OPTIONAL, SessionSettings};
 use self::sharing::Sharing;
-use self::time_settings::connect_as_psql;
 use crate::error::{Error, sqlstate_of};
 use crate::identifiers::{self, Ident, RoleSuffix};
 use crate::redact::Names;
@@ -91,6 +90,7 @@ pub struct Server {
     adopted: AdoptedNames,
     plain_passwords: bool,
     jobs: Arc<AtomicUsize>,
+    time_settings: time_settings::Cache,
 }
 
 /// A linked list of connectors, oldest first. A password change or an upgrade appends a new connector. The list only
@@ -118,6 +118,7 @@ impl Server {
             adopted: AdoptedNames::default(),
             plain_passwords: false,
             jobs: Arc::new(AtomicUsize::new(2)),
+            time_settings: time_settings::Cache::default(),
         }
     }
 
@@ -368,7 +369,8 @@ impl Server {
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), self.database(tenant));
         let options = self.connector().options(settings, role.as_str(), database.as_str());
         let options = options.password(password).application_name("reeve-migrate");
-        let mut session = connect_as_psql(options).await.map_err(Error::of_login)?;
+        let time = Box::pin(self.time_settings(&options)).await?;
+        let mut session = connect(&time.added_to(options)).await.map_err(Error::of_login)?;
         self.check_session(&mut session, database.as_str()).await?;
         Ok(session)
     }

@@ -5,9 +5,12 @@
 //! are read with a login of their own. Every session that runs a tenant's or a user's SQL needs them.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reeve_pki::relay;
 use sqlx::PgConnection;
 use sqlx::error::{DatabaseError, ErrorKind};
@@ -15,11 +18,54 @@ use sqlx::postgres::PgConnectOptions;
 use tokio::time::timeout;
 
 use super::startup::{self, Failure, Login, field};
-use super::{TIMEOUT, connect, foreign, own_sessions};
+use super::{Server, TIMEOUT, connect, foreign, own_sessions};
+use crate::error::Error;
 use crate::marks;
 
 /// How long to wait until the first login no longer counts towards the role's connection limit.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What decides the values of the role `$2` in the database `$1`: a text that is the same for logins with the same
+/// settings, and when the server last read its files. Then the server's time.
+const SOURCES: &str = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), ARRAY( \
+        SELECT concat_ws(' ', s.setdatabase = 0, s.setrole = 0, one) FROM pg_db_role_setting s, unnest(s.setconfig) AS one \
+        WHERE s.setdatabase = ANY (ARRAY[0, (SELECT oid FROM pg_database WHERE datname = $1::name)]) \
+        AND s.setrole = ANY (ARRAY[0, (SELECT oid FROM pg_roles WHERE rolname = $2::name)]) \
+        AND lower(split_part(one, '=', 1)) IN ('timezone', 'datestyle') ORDER BY 1)), \
+    extract(epoch FROM pg_conf_load_time())::float8, extract(epoch FROM clock_timestamp())::float8";
+/// This limit matters only if the server's clock is set back, which could hide a reload.
+const CACHED_SECONDS: f64 = 60.0;
+
+/// The values that logins have read, so that a rollout needs no second login for each tenant. The key is the text of
+/// [`SOURCES`], and each entry has the server's time from before its login.
+#[derive(Clone, Default)]
+pub(super) struct Cache(Arc<Mutex<HashMap<String, (f64, TimeSettings)>>>);
+
+impl Server {
+    /// Like [`TimeSettings::read`] for a login on this server, but usually without logging in.
+    pub(super) async fn time_settings(&self, options: &PgConnectOptions) -> Result<TimeSettings, Error> {
+        let (key, loaded, now) = sources(self, options).await?;
+        let cached = self.time_settings.0.lock().get(&key).cloned();
+        if let Some((_, settings)) =
+            cached.filter(|(at, _)| loaded < *at && (0.0..CACHED_SECONDS).contains(&(now - *at)))
+        {
+            return Ok(settings);
+        }
+        let settings = TimeSettings::read(options).await.map_err(Error::of_login)?;
+        // A value that was set on this database meanwhile must not reach the others.
+        if sources(self, options).await?.0 == key {
+            let mut cache = self.time_settings.0.lock();
+            cache.retain(|_, (at, _)| now - *at < CACHED_SECONDS);
+            cache.insert(key, (now, settings.clone()));
+        }
+        Ok(settings)
+    }
+}
+
+async fn sources(server: &Server, options: &PgConnectOptions) -> Result<(String, f64, f64), Error> {
+    let query = sqlx::query_as(SOURCES).bind(options.get_database().unwrap_or_default());
+    Ok(query.bind(options.get_username()).fetch_one(server).await?)
+}
 
 /// A login's `TimeZone` and `DateStyle`.
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_database::backup::side::SideDatabase;
+use reeve_database::roles::migrator;
 use reeve_database::server::connect;
 use reeve_database::server::connector::{Connector, Transport};
 use reeve_database::server::time_settings::connect_as_psql;
@@ -53,6 +54,13 @@ as_both_accounts!(migrations_and_loads_run_in_the_tenants_time_zone);
 
 async fn migrations_and_loads_run_in_the_tenants_time_zone(postgres: &Postgres) {
     let mut tenant = postgres.tenant().await;
+    // Values that were read before a reload, or for another database, must not be used again.
+    let other = postgres.tenant().await;
+    let zone_of_other = async || {
+        let mut session = migrator::open(&postgres.server, &other.spec.id).await.unwrap();
+        run(&mut session, "SHOW TimeZone").await.unwrap()
+    };
+    assert_ne!(zone_of_other().await, ["Asia/Tokyo"]);
     postgres.as_operator("ALTER SYSTEM SET timezone = 'Asia/Tokyo'").await;
     postgres.as_operator("ALTER SYSTEM SET log_timezone = 'Pacific/Chatham'").await;
     postgres.as_operator("SELECT pg_reload_conf()").await;
@@ -63,6 +71,7 @@ async fn migrations_and_loads_run_in_the_tenants_time_zone(postgres: &Postgres) 
         Ok((shown == ["Pacific/Chatham"]).then_some(()))
     });
     reloaded.await.unwrap();
+    assert_eq!(zone_of_other().await, ["Asia/Tokyo"]);
 
     // The values must also hold after a file has reset its session.
     let sql = "CREATE TABLE visit (at timestamp); INSERT INTO visit VALUES ('01/02/2020 09:00'); RESET ALL;

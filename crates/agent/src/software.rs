@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_database::Error;
+use reeve_database::{Error, profile};
 use reeve_host::pitr;
 use reeve_proto::v1::MemberSoftware;
 use reeve_proto::v1::member_software::Extension;
@@ -81,9 +81,15 @@ async fn read(hosting: &Hosting, allowed: &[String]) -> Result<MemberSoftware, E
     let extensions: Vec<(String, String)> =
         sqlx::query_as(EXTENSIONS).bind(allowed).fetch_all(&mut session).await?;
     let extension = |(name, default_version): (String, String)| Extension { name, default_version };
+    let mut libc_collation = libc.unwrap_or_default();
     let pgbackrest_error = match hosting.own() {
         Some(host) => {
             host.server().release("postgres", session).await;
+            // The registry raises an alert if the members' texts differ.
+            let missing = profile::missing_locales(host.server()).await?;
+            if !missing.is_empty() {
+                libc_collation = format!("{libc_collation} without {}", missing.join(", "));
+            }
             pitr::check_pgbackrest(host).await.err().map(|error| error.to_string())
         }
         None => {
@@ -93,7 +99,7 @@ async fn read(hosting: &Hosting, allowed: &[String]) -> Result<MemberSoftware, E
         }
     };
     Ok(MemberSoftware {
-        libc_collation: libc.unwrap_or_default(),
+        libc_collation,
         icu_collation: icu.unwrap_or_default(),
         extensions: extensions.into_iter().map(extension).collect(),
         pgbackrest_error: pgbackrest_error.unwrap_or_default(),

@@ -8,6 +8,21 @@ use crate::identifiers::literal;
 use crate::server::Server;
 
 const HAS_ICU: &str = "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'und-x-icu')";
+const IN_USE: &str = "SELECT DISTINCT one FROM pg_database, unnest(ARRAY[datcollate::text, datctype::text]) AS one \
+    WHERE one NOT IN ('C', 'POSIX') ORDER BY 1";
+
+/// The libc locales that a database has and the server's machine lacks. Nobody can connect to such a database. A standby
+/// gets its databases without a check, so it would show only after a failover.
+pub async fn missing_locales(server: &Server) -> Result<Vec<String>, Error> {
+    let used: Vec<String> = sqlx::query_scalar(IN_USE).fetch_all(server).await?;
+    let mut missing = Vec::new();
+    for locale in used {
+        if !is_valid(server, "lc_time", &locale).await? {
+            missing.push(locale);
+        }
+    }
+    Ok(missing)
+}
 
 pub(super) struct Choice {
     /// For `CREATE DATABASE`.

@@ -97,4 +97,11 @@ async fn what_a_server_cannot_take_is_named_and_left_out(postgres: &Postgres) {
     let (_, applied) = load(postgres, &tenant, &wanted).await;
     assert_eq!(own(&applied.found), ["app.key=hunter2", "jit=off"]);
     assert_eq!(applied.found.locale.unwrap().to_string(), "vi-XX (ICU)");
+
+    // A standby can have a database whose locale its machine lacks.
+    assert!(profile::missing_locales(server).await.unwrap().is_empty());
+    let lacking =
+        format!("UPDATE pg_database SET datctype = 'vi_XX.UTF-8' WHERE datname = '{}'", tenant.spec.id);
+    postgres.as_operator(&lacking).await;
+    assert_eq!(profile::missing_locales(server).await.unwrap(), ["vi_XX.UTF-8"]);
 }

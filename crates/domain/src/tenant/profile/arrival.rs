@@ -1,9 +1,11 @@
 //! Tells a load what the registry knows about the source of its profile, and records the settings that it has kept.
 
+use std::collections::BTreeMap;
+
 use crate::backup::restore::{Purpose, Restore, Source, placement};
 use crate::cluster::version::RELEASE_0_5;
 use crate::group::Group;
-use crate::ids::TenantId;
+use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::plan::Order;
 use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::state::State;
@@ -73,6 +75,27 @@ fn archive_group<'a>(state: &'a State, restore: &Restore) -> Option<&'a Group> {
     }
 }
 
+/// When an operator last changed or removed each setting of the tenant whose backup the operation loads.
+pub fn settings_changed(state: &State, operation: &Operation) -> BTreeMap<String, Stamp> {
+    let mut tenants = vec![operation.tenant.clone()];
+    if let Some(Task::Restore(restore)) = operation.task.as_deref()
+        && let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose
+    {
+        tenants.push(original.clone());
+    }
+    // A tenant that was undeleted has backups under its former id.
+    for backup in operation.backups() {
+        tenants.push(backup.owner.clone());
+    }
+    let mut changed = BTreeMap::<String, Stamp>::new();
+    for catalog in tenants.iter().filter_map(|id| state.backups.get(id)) {
+        for (name, at) in &catalog.settings_changed {
+            changed.entry(name.clone()).and_modify(|last| *last = (*last).max(*at)).or_insert(*at);
+        }
+    }
+    changed
+}
+
 /// Whether the operation may leave out what its target cannot take. `None` if it only tries a load, so that there is
 /// nothing to accept.
 pub fn allows_other_settings(state: &State, operation: &Operation) -> Option<bool> {
@@ -90,7 +113,9 @@ pub fn allows_other_settings(state: &State, operation: &Operation) -> Option<boo
 /// Whether the order creates an empty database that a loaded backup will replace. It gets no locale and no settings, so
 /// that only the load decides about those that the server cannot take.
 pub fn is_placeholder(state: &State, operation: &Operation, order: &Order) -> bool {
-    order.goal == Goal::CreateDatabase
+    // In an older cluster the load's order may come from a node of release 0.4. The load then copies this database's.
+    state.cluster.version >= RELEASE_0_5
+        && order.goal == Goal::CreateDatabase
         && !operation.backups().is_empty()
         && state.groups.get(&order.group).is_some_and(server_settings::keeps_profiles)
 }

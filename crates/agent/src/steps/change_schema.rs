@@ -266,6 +266,12 @@ impl<'a> Migrator<'a> {
             return Err(Error::permanent("SCHEMA_DRIFT", why));
         }
         self.untimed.extend(found.into_iter().chain(records.applied.later()));
+        // A history that has never been complete, as after a stated version, shows no rollback by what it lacks.
+        if !records.was_compared() && !adoption::trusts_history(server, tenant).await? {
+            let count = records.trust_ledger();
+            let line = format!("added {count} applied versions to the history of {}", channel.layout);
+            self.lines.extend((count > 0).then_some(line));
+        }
         match records.catch_up(self.session()).await? {
             true => self.read_records().await,
             false => Ok(records),

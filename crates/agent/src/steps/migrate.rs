@@ -5,7 +5,7 @@ use std::sync::Arc;
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
 use reeve_database::roles::migrator;
-use reeve_database::schema::ledger::Ledger;
+use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::privileges::review::Review;
 use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, pending, privileges, templates};
@@ -156,6 +156,7 @@ async fn apply_versions(
 /// Prepares a new database for its first version.
 pub(super) async fn begin(runner: &mut Runner<'_>, ledger: &Ledger, channel: &Channel) -> Result<(), Error> {
     runner.create_history_table().await?;
+    runner.execute(ledger::record_compared(channel)).await?;
     apply_unversioned(runner, ledger, channel.bootstrap.as_slice(), true).await?;
     for callback in &channel.start_callbacks {
         runner.apply(callback).await?;

@@ -71,6 +71,12 @@ pub async fn catch_up(server: &Server, tenant: &TenantId, progress: &Progress) -
     editor.run("the large objects", &[SHARE_LARGE_OBJECTS.replace("$group", &literal(tenant.as_str()))]).await
 }
 
+/// Whether the tenant was adopted at the version that its tool's history showed, so that the history was complete.
+pub async fn trusts_history(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
+    Ok(server.is_adopted(tenant)
+        && Record::read(server, tenant).await?.is_some_and(|record| record.trusts_history))
+}
+
 /// Before a release, adds to the ledger the migrations that the team's own tool has applied. `session` acts as the
 /// tenant's owner role.
 ///

@@ -42,7 +42,7 @@ mod settings;
 mod survey;
 mod take_over;
 
-pub use self::catch_up::{catch_up, follow_history_for_release};
+pub use self::catch_up::{catch_up, follow_history_for_release, trusts_history};
 pub use self::gains::check_files;
 pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
 pub(crate) use self::poolers::with_lookups;

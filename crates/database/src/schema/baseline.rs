@@ -106,11 +106,8 @@ pub async fn record(
     }
     let script = sqlx::raw_sql(tenants_own(script.join(";\n")));
     script.execute(&mut *session).await?;
-    if order.schema_version.is_none() {
-        return Ok(());
-    }
     match Records::read(session, channel).await {
-        Ok(records) => records.record_stated(session).await,
+        Ok(records) => records.record_if_complete(session).await,
         // A stated version needs no readable history.
         Err(error) if error.is_permanent() => Ok(()),
         Err(error) => Err(error),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use reeve_schema::{Kind, Migration, Setup, callbacks, history};
 use sqlx::{PgConnection, Row};
 
+use super::Channel;
 use crate::error::Error;
 use crate::identifiers::{literal, tenants_own};
 
@@ -18,8 +19,9 @@ pub(super) const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.schema_migrat
 const SELECT: &str = "SELECT kind, number, name, checksum FROM _reeve.schema_migrations ORDER BY number";
 /// The `kind` of a temporary row, which exists while a file runs outside a transaction.
 const STARTED: &str = "started";
-/// The `kind` of a temporary row for a version that an operator has stated, and that the tool's history lacked then.
-const STATED: &str = "stated";
+/// The `kind` of the row that says that the tool's history has been complete. Only then is a missing entry a sign of a
+/// rollback. Release 0.4 wrote no such row.
+const COMPARED: &str = "compared";
 
 /// The numbers of the versions that a database has.
 #[derive(Debug, Default)]
@@ -118,12 +120,9 @@ impl Ledger {
     }
 
     /// SQL that updates the ledger and the migration tool's history table after versions were renumbered, renamed or
-    /// repaired, and that removes the rows of [`record_stated`]. Empty if there is nothing to update.
+    /// repaired. Empty if there is nothing to update.
     pub(super) fn catch_up(&self, setup: &Setup, versions: &[Migration]) -> Result<Vec<String>, Error> {
         let mut sql = Vec::from_iter(self.renumber(versions)?);
-        if self.of(STATED).next().is_some() {
-            sql.push(format!("DELETE FROM _reeve.schema_migrations WHERE kind = '{STATED}'"));
-        }
         for (number, entry) in self.places(versions)? {
             let Some(version) = versions.get(number as usize - 1) else {
                 continue;
@@ -172,8 +171,13 @@ impl Ledger {
         self.of(kind_name(migration.kind)).any(|run| run.name == migration.name)
     }
 
-    pub(super) fn is_stated(&self, version: &str) -> bool {
-        self.of(STATED).any(|entry| entry.name == version)
+    /// Whether [`record_compared`] has run, and the channel still expects the same entries in the tool's history.
+    pub(super) fn was_compared(&self, channel: &Channel) -> bool {
+        let is_renamed = |(number, entry): (u32, &Entry)| {
+            channel.version(number).is_some_and(|version| version.name != entry.name)
+        };
+        self.of(COMPARED).next().map(|entry| entry.name.clone()) == history_of(channel)
+            && self.places(&channel.versions).is_ok_and(|places| !places.into_iter().any(is_renamed))
     }
 
     fn of(&self, kind: &'static str) -> impl Iterator<Item = &Entry> {
@@ -224,12 +228,22 @@ pub(crate) fn record_versions(versions: &[Migration], numbers: &BTreeSet<u32>) -
     sql
 }
 
-/// SQL that records that the tool's history is yet to get a row for this version.
-pub(super) fn record_stated(number: u32, version: &Migration) -> String {
-    format!(
-        "INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) VALUES ('{STATED}', {number}, {}, '')",
-        text(&version.name)
-    )
+/// SQL that records that the tool's history lists all of the ledger's versions.
+pub fn record_compared(channel: &Channel) -> String {
+    let mut sql = format!("DELETE FROM _reeve.schema_migrations WHERE kind = '{COMPARED}'");
+    if let Some(history) = history_of(channel) {
+        sql += &format!(
+            "; INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) VALUES ('{COMPARED}', 0, {}, '')",
+            text(&history)
+        );
+    }
+    sql
+}
+
+/// The channel's history table, and the baseline whose versions need no entries there.
+fn history_of(channel: &Channel) -> Option<String> {
+    let baseline = channel.baseline.as_ref().map_or("", |baseline| baseline.migration.name.as_str());
+    channel.setup.history_table().map(|table| format!("{table} {baseline}"))
 }
 
 /// SQL that records that a file is running outside a transaction.

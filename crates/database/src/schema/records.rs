@@ -77,14 +77,9 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Takes into account the versions that an operator has stated, and Reeve's own entry for an unfinished file.
+    /// Takes into account Reeve's own entry for an unfinished file.
     fn explain_differences(&mut self) {
         let (channel, differences) = (self.channel, &mut self.comparison.differences);
-        for (number, difference) in differences.iter_mut() {
-            if self.applied.0.contains(number) && self.ledger.is_stated(&channel.label(*number)) {
-                *difference = Difference::Unlisted;
-            }
-        }
         if let Some(checkpoint) = &self.checkpoint {
             let is_recorded_early =
                 channel.layout.history_table().is_some() && !unfinished::has_flag(channel.layout);
@@ -137,6 +132,22 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
+    /// Whether the history is known to have listed all of the ledger's versions.
+    pub fn was_compared(&self) -> bool {
+        self.ledger.was_compared(self.channel)
+    }
+
+    /// Lets [`Records::catch_up`] list every version of the ledger, whatever the history says of it. Returns the number
+    /// of versions that need it.
+    pub fn trust_ledger(&mut self) -> usize {
+        for (number, difference) in &mut self.comparison.differences {
+            if self.applied.0.contains(number) {
+                *difference = Difference::Unlisted;
+            }
+        }
+        self.with(Difference::Unlisted).count()
+    }
+
     /// Adds to the history what only the ledger lists, and updates both for versions that the channel has renumbered,
     /// renamed or repaired. Returns whether there was anything to do.
     pub async fn catch_up(&self, session: &mut PgConnection) -> Result<bool, Error> {
@@ -144,18 +155,14 @@ impl<'a> Records<'a> {
         let mut sql = Vec::from_iter(history::create_table(setup).filter(|_| self.lacks_table));
         sql.extend(self.with(Difference::Unlisted).flat_map(|number| self.list(number)));
         sql.extend(self.ledger.catch_up(setup, versions)?);
+        sql.extend((!self.was_compared()).then(|| ledger::record_compared(self.channel)));
         self.write(session, sql).await
     }
 
-    /// Notes that an operator has stated the ledger's versions. A row that the history lacks now is then no sign of a
-    /// rollback, and [`Records::catch_up`] adds it.
-    pub(super) async fn record_stated(&self, session: &mut PgConnection) -> Result<(), Error> {
-        let stated = self.comparison.differences.keys().filter(|number| self.applied.0.contains(number));
-        let sql: Vec<String> = stated
-            .filter_map(|number| Some(ledger::record_stated(*number, self.channel.version(*number)?)))
-            .collect();
-        if !sql.is_empty() {
-            sqlx::raw_sql(tenants_own(sql.join(";\n"))).execute(session).await?;
+    /// If the history lists all of the ledger's versions, records that. A row that it loses later is then noticed.
+    pub(super) async fn record_if_complete(&self, session: &mut PgConnection) -> Result<(), Error> {
+        if !self.comparison.differences.keys().any(|number| self.applied.0.contains(number)) {
+            sqlx::raw_sql(tenants_own(ledger::record_compared(self.channel))).execute(session).await?;
         }
         Ok(())
     }

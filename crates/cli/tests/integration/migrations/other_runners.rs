@@ -17,7 +17,8 @@ pub async fn a_file_runs_once(fleet: &Fleet) -> Result<()> {
     prisma_and_reeve_wait_for_each_other(&app).await.context("the lock")?;
     an_index_build_lets_a_waiting_prisma_through(&app).await.context("an index build")?;
     an_operator_resolves_what_is_in_doubt(&app).await.context("by hand")?;
-    a_stated_version_follows_the_history(&app).await.context("a stated version")
+    a_stated_version_follows_the_history(&app).await.context("a stated version")?;
+    a_tenant_of_0_4_gets_the_rows_that_it_lacks(&app).await.context("a tenant of 0.4")
 }
 
 async fn prisma_and_reeve_wait_for_each_other(app: &Channel<'_>) -> Result<()> {
@@ -109,6 +110,19 @@ async fn a_stated_version_follows_the_history(app: &Channel<'_>) -> Result<()> {
     app.expect("tenant migrate stated", 0, &[])?;
     app.expect_versions("ca-mau=6 stated=7")?;
     app.expect_sql("stated", "SELECT amount, (SELECT count(*) FROM _prisma_migrations) FROM fee", "8|7").await
+}
+
+/// Release 0.4 kept no trace of a stated version, and never compared the records.
+async fn a_tenant_of_0_4_gets_the_rows_that_it_lacks(app: &Channel<'_>) -> Result<()> {
+    let forget = "DELETE FROM _prisma_migrations WHERE migration_name > '5'";
+    let as_in_0_4 = "DELETE FROM _reeve.schema_migrations WHERE kind = 'compared'";
+    app.sql("stated", &format!("{forget}; {as_in_0_4}; {}", row("7_double", "", "NULL"))).await?;
+    app.push(&[("8_double/migration.sql", DOUBLE)])?;
+    app.expect("tenant migrate stated", 0, &[])?;
+    let counts = "SELECT (SELECT amount FROM fee), count(*), count(finished_at) FROM _prisma_migrations";
+    app.expect_sql("stated", counts, "16|8|8").await?;
+    app.sql("stated", forget).await?;
+    app.expect("tenant migrate stated", 8, &["no longer lists it"]).map(drop)
 }
 
 /// Starts a migration, and returns its operation.

@@ -33,7 +33,8 @@ pub enum Difference {
 pub struct Comparison {
     /// By the version's number in the channel.
     pub differences: BTreeMap<u32, Difference>,
-    /// The tool's name for a failed migration that the channel lacks, fit for a message.
+    /// A dirty version of golang-migrate that the channel lacks, fit for a message. The next file would overwrite that
+    /// row. Other tools' rows stay, and count once their file is pushed.
     pub other_failure: Option<String>,
     /// The versions that the history would still list after Reeve has rolled them back.
     pub irreversible: BTreeSet<u32>,
@@ -91,7 +92,10 @@ pub fn compare(
     let irreversible = sides.known().filter(|entry| sides.is_irreversible(entry));
     Comparison {
         differences: differences.collect(),
-        other_failure: last.values().find(|row| row.state == "failed").map(|row| applied::names([&row.key])),
+        other_failure: last
+            .values()
+            .find(|row| layout == Layout::GolangMigrate && row.state == "failed")
+            .map(|row| applied::names([&row.key])),
         irreversible: irreversible.map(|entry| entry.number).collect(),
     }
 }

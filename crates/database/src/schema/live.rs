@@ -94,7 +94,7 @@ impl LiveRunner<'_> {
 
     /// Removes the checkpoint, and the file's entry in the tool's history.
     pub async fn forget_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), Error> {
-        let mut sql = self.withdraw(checkpoint.version, checkpoint.down);
+        let mut sql = self.channel.withdraw(checkpoint.version, checkpoint.down);
         sql.push(checkpoint::DELETE.to_owned());
         self.execute(&sql.join(";\n")).await
     }
@@ -139,7 +139,7 @@ impl LiveRunner<'_> {
         let units = change.script().units();
         self.reset().await?;
         // An operator may have removed the entry, with the tool.
-        let withdrawn = self.withdraw(checkpoint.version, checkpoint.down);
+        let withdrawn = self.channel.withdraw(checkpoint.version, checkpoint.down);
         self.record_start(change, withdrawn).await?;
         if !checkpoint.fits(&units) {
             let from_start = Checkpoint {
@@ -238,13 +238,6 @@ impl LiveRunner<'_> {
         }
         self.locks.succeeded();
         Ok(())
-    }
-
-    /// SQL that removes the entry of [`LiveRunner::record_start`].
-    fn withdraw(&self, number: u32, is_down: bool) -> Vec<String> {
-        let channel = self.channel;
-        let withdraw = |file| unfinished::withdraw(&channel.setup, file, channel.previous(number), is_down);
-        channel.version(number).map(withdraw).unwrap_or_default()
     }
 
     /// Checks all statements of a file before its first unit commits, so that a refusal does not leave the file
@@ -413,7 +406,7 @@ impl LiveRunner<'_> {
             sql.extend(history::create_table(&setup));
         }
         if has_checkpoint && change.down.is_none() {
-            sql.extend(self.withdraw(change.version, false));
+            sql.extend(self.channel.withdraw(change.version, false));
         }
         sql.extend(history_row);
         sql.push(ledger_row);

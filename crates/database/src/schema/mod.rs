@@ -28,7 +28,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_schema::squash::Baseline;
-use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks};
+use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks, unfinished};
 
 /// The parsed files of a channel. Version N is `versions[N - 1]`.
 #[derive(Debug)]
@@ -71,6 +71,12 @@ impl Channel {
     pub fn previous(&self, number: u32) -> Option<&Migration> {
         let history = &self.version(number)?.history;
         self.versions[..number as usize - 1].iter().rfind(|one| one.history == *history)
+    }
+
+    /// SQL that removes the entry in the tool's history that shows a version's file as unfinished.
+    fn withdraw(&self, number: u32, is_down: bool) -> Vec<String> {
+        let withdraw = |file| unfinished::withdraw(&self.setup, file, self.previous(number), is_down);
+        self.version(number).map(withdraw).unwrap_or_default()
     }
 
     /// The repeatable files and the seeds for a database at this version.

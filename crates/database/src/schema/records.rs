@@ -174,10 +174,10 @@ impl<'a> Records<'a> {
         if let Some(number) = self.with(Difference::RolledBack).next() {
             let version = self.applied.version();
             return Err(unknown(format!(
-                "{} was applied, but the history of {tool} no longer lists it. If it was rolled back, run `reeve \
-                 tenant migrate {tenant} --mark-undone --to {}`. If the database still has it, run `{}`",
+                "{} was applied, but the history of {tool} no longer lists it. If it was rolled back, run `{}`. If the \
+                 database still has it, run `{}`",
                 label(number),
-                label(version.min(number - 1)),
+                mark_undone_command(tenant, &label(version.min(number - 1))),
                 mark_applied_command(tenant, &label(version)),
             )));
         }
@@ -195,16 +195,21 @@ impl<'a> Records<'a> {
     /// Fails if the history has a failed migration, other than a version that `counts` rejects.
     fn check_failures(&self, tenant: &str, counts: impl Fn(&u32) -> bool) -> Result<(), Error> {
         let tool = self.channel.layout;
-        let (name, otherwise) =
-            match (self.with(Difference::Failed).find(counts), &self.comparison.other_failure) {
-                (Some(number), _) => {
-                    let command =
-                        mark_applied_command(tenant, &self.channel.label(number.max(self.applied.version())));
-                    (self.channel.label(number), format!(", or finish it by hand and run `{command}`"))
-                }
-                (None, Some(name)) => (name.clone(), String::new()),
-                (None, None) => return Ok(()),
-            };
+        let number = self.with(Difference::Failed).find(counts);
+        let Some(name) =
+            number.map(|number| self.channel.label(number)).or(self.comparison.other_failure.clone())
+        else {
+            return Ok(());
+        };
+        let (version, mut otherwise) = (self.applied.version(), String::new());
+        if let Some(number) = number.filter(|_| unfinished::has_flag(tool)) {
+            let command = mark_applied_command(tenant, &self.channel.label(number.max(version)));
+            otherwise = format!(", or finish it by hand and run `{command}`");
+            if !self.applied.0.contains(&number) {
+                let command = mark_undone_command(tenant, &self.channel.label(version));
+                otherwise += &format!(", or undo it by hand and run `{command}`");
+            }
+        }
         Err(unknown(format!(
             "the history of {tool} has {name} as failed, so it may be half-applied. Resolve that with {tool}{otherwise}"
         )))
@@ -261,14 +266,19 @@ impl<'a> Records<'a> {
     pub async fn mark_undone(&self, session: &mut PgConnection, target: u32) -> Result<BTreeSet<u32>, Error> {
         let later = target + 1..=self.applied.version();
         let listed: Vec<u32> = later.take_while(|number| !self.is(*number, Difference::RolledBack)).collect();
-        let mut sql = Vec::new();
+        let is_withdrawn = |number: &u32| {
+            *number > target && !self.applied.0.contains(number) && unfinished::has_flag(self.channel.layout)
+        };
+        let failed: Vec<u32> = self.with(Difference::Failed).filter(is_withdrawn).collect();
+        let mut sql: Vec<String> =
+            failed.iter().flat_map(|number| self.channel.withdraw(*number, false)).collect();
         for &number in listed.iter().rev() {
             self.check_way_back(number)?;
             let (version, previous) = (self.channel.version(number), self.channel.previous(number));
             sql.extend(version.and_then(|version| history::remove(&self.channel.setup, version, previous)));
         }
         let rolled_back = self.with(Difference::RolledBack).filter(|number| *number > target);
-        let undone: BTreeSet<u32> = rolled_back.chain(listed).collect();
+        let undone: BTreeSet<u32> = rolled_back.chain(listed).chain(failed).collect();
         sql.extend(undone.iter().map(|number| ledger::remove(*number)));
         self.write(session, sql).await?;
         Ok(undone)
@@ -335,6 +345,10 @@ impl<'a> Records<'a> {
 /// The command that records a version as applied.
 pub fn mark_applied_command(tenant: &str, version: &str) -> String {
     format!("reeve tenant migrate {tenant} --mark-applied --to {version}")
+}
+
+fn mark_undone_command(tenant: &str, version: &str) -> String {
+    format!("reeve tenant migrate {tenant} --mark-undone --to {version}")
 }
 
 /// The rows of the history table of `setup`. `None` if the layout or the database has no such table.

@@ -78,6 +78,16 @@ async fn beside_the_tool(postgres: &Postgres, channel: &Channel) {
     live.resume(&change(channel, 2), checkpoint).await.unwrap();
     assert_eq!(last_row(tool, setup).await, "2 applied");
 
+    // The tool fails in the third file, and an operator undoes its part.
+    if unfinished::has_flag(channel.layout) {
+        run(tool, &unfinished::start(setup, &channel.versions[2], false).join("; ")).await.unwrap();
+        let records = read(live).await;
+        let refusal = records.check("hue").unwrap_err().to_string();
+        assert!(refusal.contains(&format!("hue --mark-undone --to {}", channel.label(2))), "{refusal}");
+        assert_eq!(records.mark_undone(live.runner.session, 2).await.unwrap(), BTreeSet::from([3]));
+        assert_eq!(last_row(tool, setup).await, "2 applied");
+    }
+
     // The tool records the third file, after Reeve has read the history.
     let (records, third) = (read(live).await, &channel.versions[2]);
     run(tool, &history::record(setup, third, Duration::ZERO).unwrap()).await.unwrap();

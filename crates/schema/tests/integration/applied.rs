@@ -212,10 +212,11 @@ fn a_history_is_compared_with_the_ledger() {
     use Layout::*;
     let (numbered, flyway) = ("1_a 2_b 3_c", "V1__a V2__b V3__c");
     // Each case has the layout, the channel's versions, those in the ledger, the history rows and the differences.
-    let cases: [(Layout, &str, &[u32], &str, &str); 19] = [
+    let cases: [(Layout, &str, &[u32], &str, &str); 20] = [
         (Prisma, "a b c", &[1], "a b unpushed", "{2: Found}"),
         (Prisma, "a b c", &[1], "a b:failed", "{2: Failed}"),
-        (Prisma, "a b c", &[1], "a x:failed", "{} x"),
+        (Prisma, "a b c", &[1], "a x:failed", "{}"),
+        (GolangMigrate, numbered, &[1, 2, 3], "4:failed", "{} 4 keeps 3"),
         (Prisma, "a b c", &[1, 2, 3], "a c", "{2: Unlisted}"),
         (Prisma, "a b c", &[1, 2, 3], "a", "{2: RolledBack, 3: RolledBack}"),
         (Sqlx, "1_a 3_c 2_b", &[1, 2, 3], "1 2", "{2: RolledBack}"),

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_schema::squash::Baseline;
-use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks, unfinished};
+use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks, history, unfinished};
 
 /// The parsed files of a channel. Version N is `versions[N - 1]`.
 #[derive(Debug)]
@@ -67,10 +67,12 @@ impl Channel {
         self.versions.get((number as usize).checked_sub(1)?)
     }
 
-    /// The version before `number` in the same history.
+    /// The version that golang-migrate's only row names before `number` has run. That is the highest of the earlier
+    /// ones, which is not the last if a file was merged late.
     pub fn previous(&self, number: u32) -> Option<&Migration> {
-        let history = &self.version(number)?.history;
-        self.versions[..number as usize - 1].iter().rfind(|one| one.history == *history)
+        let own = &self.version(number)?.history;
+        let earlier = self.versions[..number as usize - 1].iter().filter(|one| one.history == *own);
+        earlier.max_by_key(|one| history::key(self.layout, one).and_then(|key| key.parse::<u64>().ok()))
     }
 
     /// SQL that removes the entry in the tool's history that shows a version's file as unfinished.

@@ -91,6 +91,10 @@ impl<'a> Records<'a> {
             if is_own {
                 differences.remove(&checkpoint.version);
             }
+            // Unlike golang-migrate's own dirty row, Reeve's does not say that all lower versions have run.
+            if is_own && channel.layout == Layout::GolangMigrate {
+                differences.retain(|_, difference| *difference != Difference::Found);
+            }
         }
         if mutant::is_active(mutant::REPEAT_MIGRATION) {
             differences.retain(|_, difference| *difference != Difference::Found);

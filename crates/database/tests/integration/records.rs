@@ -32,6 +32,7 @@ async fn each_tool_is_locked_out_and_both_records_list_each_file_once() {
         println!("{layout}");
         beside_the_tool(postgres, &channel(layout)).await;
     }
+    a_late_file_runs_once_with_golang_migrate(postgres).await;
 }
 
 async fn beside_the_tool(postgres: &Postgres, channel: &Channel) {
@@ -110,6 +111,33 @@ async fn beside_the_tool(postgres: &Postgres, channel: &Channel) {
     assert!(records.applied.version() == 3 && records.check("hue").is_ok());
     assert_eq!(last_row(tool, setup).await, "3 applied");
     assert_eq!(run(tool, "SELECT amount::text FROM public.fee").await.unwrap(), ["500"]);
+}
+
+async fn a_late_file_runs_once_with_golang_migrate(postgres: &Postgres) {
+    let mut channel = channel(Layout::GolangMigrate);
+    (channel.versions[1].name, channel.versions[2].name) = ("3_fee".to_owned(), "2_late".to_owned());
+    channel.versions.push(channel.versions[2].clone());
+    channel.versions[3].name = "4_last".to_owned();
+    assert_eq!(channel.previous(4).unwrap().name, "3_fee");
+
+    let tenant = postgres.tenant().await;
+    let (server, id, setup) = (&postgres.server, &tenant.spec.id, &channel.setup);
+    let mut session = migrator::open(server, id).await.unwrap();
+    let records = Records::read(&mut session, &channel).await.unwrap();
+    privileges::prepare(server, &mut session, id, setup).await.unwrap();
+    records.catch_up(&mut session).await.unwrap();
+    let report = |_: &str| {};
+    let live = &mut LiveRunner {
+        runner: Runner::new(server, &mut session, id, setup, extensions::Created::default()),
+        tenant: id,
+        channel: &channel,
+        locks: LockRetry::new(server, id, LIMITS, &report),
+        tool_lock: ToolLock::new(setup, tenant.database()),
+        protects_values: false,
+    };
+    apply(live, 1).await.unwrap();
+    assert_eq!(apply(live, 2).await.unwrap_err().code(), "22012");
+    assert_eq!(read(live).await.found(), BTreeSet::new());
 }
 
 async fn read<'a>(live: &mut LiveRunner<'a>) -> Records<'a> {

@@ -153,8 +153,10 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
             drizzle_hash(migration),
             key(Layout::Drizzle, migration)?,
         ),
+        // The column has no time zone, and Diesel's sessions run in UTC.
         Layout::Diesel => format!(
-            "INSERT INTO {table} (version) VALUES ({}) ON CONFLICT DO NOTHING",
+            "INSERT INTO {table} (version, run_on) VALUES ({}, pg_catalog.now() AT TIME ZONE 'UTC') \
+             ON CONFLICT DO NOTHING",
             literal(&diesel_version(name)),
         ),
         // `hash` need not match the hash that Atlas would write, because Atlas reads the column only to resume a

@@ -91,7 +91,7 @@ fn diesel_orders_by_version_without_dashes() {
     assert!(!last.down(Layout::Diesel).unwrap().unwrap().in_transaction);
     assert!(
         record(Layout::Diesel, &last)
-            .contains("public.__diesel_schema_migrations (version) VALUES ('20171008193512')")
+            .contains("public.__diesel_schema_migrations (version, run_on) VALUES ('20171008193512', pg_catalog.now() AT TIME ZONE 'UTC')")
     );
     let removal = history::remove(&Layout::Diesel.into(), &last, None).unwrap();
     assert!(removal.ends_with("WHERE version = '20171008193512'"));

@@ -1,5 +1,6 @@
 //! Reads the sequences of a database that is being replaced, and advances those of the database that replaces it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_domain::backup::restore::sequences::{self, Sequence};
@@ -43,11 +44,14 @@ pub async fn wait_until_alone(session: &mut PgConnection) -> Result<(), Error> {
 /// would run as the admin account. `pg_sequence_last_value` is safe from that, but returns NULL after
 /// `setval(…, false)`.
 pub async fn read(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
-    read_with(session, |sequence| format!("SELECT last_value, is_called FROM {};", sequence.name)).await
+    let query = |sequence: &Sequence| format!("SELECT last_value, is_called FROM {};", sequence.name);
+    let (all, denied) = read_with(session, query).await?;
+    Ok((all, denial(&denied)))
 }
 
-/// Like [`read`], while the tenant is at work. A sequence counts as unused after `setval(…, false)`.
-pub async fn read_live(session: &mut PgConnection) -> Result<(Vec<Sequence>, Option<String>), Error> {
+/// Like [`read`], while the tenant is at work. A sequence counts as unused after `setval(…, false)`. Also returns the
+/// names of those that the account may not use.
+pub async fn read_live(session: &mut PgConnection) -> Result<(Vec<Sequence>, Vec<String>), Error> {
     let query = |sequence: &Sequence| {
         format!(
             "SELECT coalesce(value, '{}'), value IS NOT NULL FROM pg_sequence_last_value(to_regclass({})) AS value;",
@@ -62,7 +66,7 @@ pub async fn read_live(session: &mut PgConnection) -> Result<(Vec<Sequence>, Opt
 async fn read_with(
     session: &mut PgConnection,
     query: fn(&Sequence) -> String,
-) -> Result<(Vec<Sequence>, Option<String>), Error> {
+) -> Result<(Vec<Sequence>, Vec<String>), Error> {
     let (mut all, mut denied) = (Vec::new(), Vec::<String>::new());
     for row in sqlx::query(LIST).fetch_all(&mut *session).await? {
         if !row.try_get::<bool, _>(7)? {
@@ -83,13 +87,16 @@ async fn read_with(
     for batch in all.chunks_mut(BATCH) {
         read_positions(session, batch, query).await?;
     }
-    let warning = (!denied.is_empty()).then(|| {
+    Ok((all, denied))
+}
+
+fn denial(denied: &[String]) -> Option<String> {
+    (!denied.is_empty()).then(|| {
         format!(
             "Reeve's account may not use these sequences, so their ids may be issued again: {}",
-            some_names(&denied)
+            some_names(denied)
         )
-    });
-    Ok((all, warning))
+    })
 }
 
 async fn read_positions(
@@ -104,6 +111,21 @@ async fn read_positions(
         sequence.is_called = row.try_get(1)?;
     }
     Ok(())
+}
+
+/// Describes the ids that the session's database could issue again after [`advance`]. `replaced` and `denied` are from
+/// [`read_live`]. A sequence that is gone with its column does not count, nor does one that no backup could read.
+pub async fn reuse(
+    session: &mut PgConnection,
+    mut replaced: Vec<Sequence>,
+    mut denied: Vec<String>,
+) -> Result<Vec<String>, Error> {
+    let (restored, _) = read(session).await?;
+    let known: BTreeSet<&String> = restored.iter().flat_map(|one| [&one.name, &one.column]).collect();
+    replaced.retain(|one| one.column.is_empty() || known.contains(&one.name) || known.contains(&one.column));
+    denied.retain(|name| known.contains(name));
+    let (_, left_out) = sequences::advance(&restored, &replaced);
+    Ok(denial(&denied).into_iter().chain(left_out).collect())
 }
 
 /// Advances the sequences of the session's database to those in `replaced`. The database must not be in use. Returns a

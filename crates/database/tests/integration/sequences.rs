@@ -37,6 +37,19 @@ pub async fn a_closed_database_gets_the_positions_of_another(postgres: &Postgres
     postgres.as_operator(&format!("ALTER DATABASE {} ALLOW_CONNECTIONS false", restored.database())).await;
     let mut session = server.control_even_if_closed(restored.database()).await.unwrap();
     assert!(server.control(restored.database()).await.is_err(), "the database was left open");
+    let added = positions.iter().find(|one| one.name == "public.added").unwrap();
+    let mut of_column = added.clone();
+    of_column.column = "public.later.id".to_owned();
+    for (replaced, denied, expected) in [
+        (added, "public.unreadable", "public.added"),
+        (&of_column, "public.unreadable", ""),
+        (&of_column, "public.wheel", "public.wheel"),
+    ] {
+        let reuse =
+            sequences::reuse(&mut session, vec![replaced.clone()], vec![denied.to_owned()]).await.unwrap();
+        let names: Vec<&str> = reuse.iter().filter_map(|line| line.rsplit(": ").next()).collect();
+        assert_eq!(names.join(" "), expected);
+    }
     let warning = sequences::advance(&mut session, &positions).await.unwrap().unwrap();
     assert!(warning.ends_with(": public.added"), "{warning}");
     assert_eq!(run(&mut session, NEXT).await.unwrap(), ["8 2 -2 2 50"]);

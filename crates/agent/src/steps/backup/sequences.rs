@@ -6,9 +6,9 @@
 use reeve_convert::sequences::{position, position_from_wire};
 use reeve_database::backup::sequences;
 use reeve_database::{Error, Server};
-use reeve_domain::backup::restore::sequences::{self as plan, REUSED_IDS, Sequence};
+use reeve_domain::backup::restore::sequences::{REUSED_IDS, Sequence};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::v1::{SequencePosition, SequencesRead, step_report};
+use reeve_proto::v1::{SequencePosition, SequencesRead, SwapDatabase, step_report};
 use sqlx::{Connection, PgConnection};
 
 use crate::steps::Context;
@@ -28,16 +28,10 @@ pub(super) struct Handover {
     /// The process ids of the sessions, which the swap must not end.
     pub pids: Vec<i32>,
     pub warnings: Vec<String>,
-    refuses_reuse: bool,
 }
 
 impl Handover {
-    pub async fn open(
-        context: &Context<'_>,
-        incoming: &str,
-        is_lost: bool,
-        refuses_reuse: bool,
-    ) -> Result<Handover, Error> {
+    pub async fn open(context: &Context<'_>, incoming: &str, is_lost: bool) -> Result<Handover, Error> {
         let server = context.hosting.server();
         let opened = match is_lost {
             true => Err(Error::permanent("TENANT_LOST", "the server has lost it")),
@@ -51,7 +45,7 @@ impl Handover {
         };
         let mut incoming = server.control_even_if_closed(incoming).await?;
         let pids = vec![pid(&mut outgoing).await?, pid(&mut incoming).await?];
-        Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new(), refuses_reuse })
+        Ok(Handover { sessions: Some((outgoing, incoming)), pids, warnings: Vec::new() })
     }
 
     /// Runs at the same time as the renames, which stop the tenant's writes.
@@ -62,7 +56,7 @@ impl Handover {
         match read_last(&mut outgoing).await {
             Ok((replaced, denied)) => {
                 let left_out = sequences::advance(&mut incoming, &replaced).await?;
-                self.warnings.extend(unless_refused(denied.into_iter().chain(left_out), self.refuses_reuse)?);
+                self.warnings.extend(denied.into_iter().chain(left_out));
             }
             Err(error) => self.warnings.push(unreadable(context, error)?),
         }
@@ -72,30 +66,28 @@ impl Handover {
     }
 }
 
-/// Fails if a sequence cannot be carried into `incoming`. [`Handover::run`] would find that too, but only after the
-/// swap has ended the tenant's sessions and its change streams.
-pub(super) async fn check(context: &Context<'_>, incoming: &str) -> Result<(), Error> {
+/// Fails if `incoming` could issue ids again. Call it before the swap ends the tenant's sessions and its change streams.
+pub(super) async fn check(context: &Context<'_>, incoming: &str, order: &SwapDatabase) -> Result<(), Error> {
     let server = context.hosting.server();
-    let read = match server.control(&server.database(&context.tenant.id)).await {
-        Ok(mut session) => sequences::read_live(&mut session).await,
-        Err(error) => Err(error),
+    let read = match order.advance_sequences {
+        true => match server.control(&server.database(&context.tenant.id)).await {
+            Ok(mut session) => sequences::read_live(&mut session).await,
+            Err(error) => Err(error),
+        },
+        false => Ok((order.sequences.iter().map(position_from_wire).collect(), Vec::new())),
     };
     // Whether a failure is damage is decided during the swap.
     let Ok((replaced, denied)) = read else {
         return Ok(());
     };
     let mut session = server.control_even_if_closed(incoming).await?;
-    let (restored, _) = sequences::read(&mut session).await?;
+    let reuse = sequences::reuse(&mut session, replaced, denied).await?;
     let _ = session.close().await;
-    let (_, left_out) = plan::advance(&restored, &replaced);
-    unless_refused(denied.into_iter().chain(left_out), true).map(drop)
+    unless_refused(reuse, true).map(drop)
 }
 
 /// Returns the warnings about ids that may be issued again, or fails with them if the caller has not accepted that.
-pub(super) fn unless_refused(
-    found: impl IntoIterator<Item = String>,
-    refuses: bool,
-) -> Result<Vec<String>, Error> {
+fn unless_refused(found: impl IntoIterator<Item = String>, refuses: bool) -> Result<Vec<String>, Error> {
     let found = Vec::from_iter(found);
     match refuses && !found.is_empty() {
         true => Err(Error::permanent(REUSED_IDS, format!("{} (--allow-reused-ids)", found.join("; ")))),

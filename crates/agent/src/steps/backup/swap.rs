@@ -47,8 +47,8 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     adopted::refuse_foreign_database(hosting.server(), tenant).await?;
-    if order.advance_sequences && order.refuse_reused_ids {
-        sequences::check(context, incoming.name()).await?;
+    if order.refuse_reused_ids {
+        sequences::check(context, incoming.name(), order).await?;
     }
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let lost_settings = match order.keeps_profile {
@@ -71,11 +71,11 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     }
     let outgoing = oid(hosting, &name).await?;
     let mut handover = match order.advance_sequences {
-        true => Handover::open(context, incoming.name(), is_lost, order.refuse_reused_ids).await?,
+        true => Handover::open(context, incoming.name(), is_lost).await?,
         false => Handover::default(),
     };
     let left_out = sequences::advance(hosting.server(), incoming.name(), &order.sequences).await?;
-    handover.warnings.extend(sequences::unless_refused(left_out, order.refuse_reused_ids)?);
+    handover.warnings.extend(left_out);
 
     let (live, incoming, kept) = (quoted(&name), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the existing sessions to end.

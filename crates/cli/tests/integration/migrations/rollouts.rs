@@ -66,7 +66,10 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     let (restore, migrate) = ("restore a-vn --backup latest --confirm a-vn", "`reeve tenant migrate a-vn`");
     app.expect(&format!("{restore} --dry-run"), 0, &["version 1_init instead of 2_phone", "--keep-version"])?;
     app.expect(restore, 4, &["--keep-version", migrate])?;
-    app.expect(&format!("{restore} --keep-version"), 0, &[migrate])?;
+    let as_owner = "DO $$ BEGIN EXECUTE format('SET ROLE %I', current_database() || '_ddl'); END $$";
+    app.sql("a-vn", &format!("{as_owner}; CREATE SEQUENCE public.invoice; SELECT nextval('public.invoice')"))
+        .await?;
+    app.expect(&format!("{restore} --keep-version"), 0, &[migrate, "public.invoice"])?;
     app.expect("rollout status shop", 0, &["0 of 6 done"])?;
     app.expect("rollout resume shop --wait", 0, &["6 of 6 done"]).map(drop)
 }

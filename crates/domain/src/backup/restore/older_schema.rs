@@ -25,17 +25,13 @@ pub(crate) struct OlderSchema<'a> {
 
 /// The consequence of a restore, an undo, an undelete, a move back or a copy's going live. Empty for other commands.
 pub fn consequences(state: &State, command: &Command) -> Vec<Consequence> {
-    let Some(older) = find(state, command) else {
-        return Vec::new();
+    let describe = |older: OlderSchema<'_>| {
+        format!(
+            "{}; a sequence that a later version created would start over",
+            older.describe(state, "would have")
+        )
     };
-    let mut found = vec![Kind::OlderSchema.because(older.describe(state, "would have"))];
-    if matches!(command, Command::Restore(_) | Command::UndoRestore(_) | Command::MoveBack(_)) {
-        found.push(Kind::ReusedIds.perhaps(
-            "a sequence that a later version created would start over; unless that is accepted, the operation stops \
-             before the swap if such a sequence was used",
-        ));
-    }
-    found
+    Vec::from_iter(find(state, command).map(|older| Kind::OlderSchema.because(describe(older))))
 }
 
 fn find<'a>(state: &'a State, command: &Command) -> Option<OlderSchema<'a>> {

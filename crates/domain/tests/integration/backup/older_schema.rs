@@ -48,7 +48,9 @@ fn a_backup_or_a_time_from_before_a_migration_has_a_consequence() {
     for (point, is_older) in
         [(Point::Latest, true), (Point::Time(5_000_000), true), (Point::Time(6_000_000), false)]
     {
-        let found = described(&world, &restore(&world, point));
+        let command = restore(&world, point);
+        assert_eq!(consequences(&world.state, &command).len(), usize::from(is_older));
+        let found = described(&world, &command);
         assert_eq!(found.contains("cho-ray would have schema version 6 instead of 7"), is_older, "{found}");
         assert_eq!(found.contains("`reeve tenant migrate cho-ray`"), is_older, "{found}");
         assert_eq!(found.contains("would start over"), is_older, "{found}");

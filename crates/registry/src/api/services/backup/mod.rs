@@ -351,7 +351,7 @@ impl BackupService for BackupHandler {
                 wire.accept_row_differences,
             ),
             refuses_older_schema: self.refuses(&call, Kind::OlderSchema),
-            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
+            refuses_reused_ids: self.refuses_reused_ids(&call),
         });
         let intent = self.checking_schema(&call, command, key).await?;
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
@@ -373,7 +373,7 @@ impl BackupService for BackupHandler {
             drop_slots: slots::is_accepted(&self.ctx, &call),
             confirm,
             turn: scheduling,
-            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
+            refuses_reused_ids: self.refuses_reused_ids(&call),
         });
         let intent = self.checking_schema(&call, command, key).await?;
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
@@ -530,7 +530,7 @@ impl BackupService for BackupHandler {
                 wire.accept_differences,
                 wire.accept_row_differences,
             ),
-            refuses_reused_ids: self.refuses(&call, Kind::ReusedIds),
+            refuses_reused_ids: self.refuses_reused_ids(&call),
         });
         let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
         let intent = slots::add_loss(&self.ctx, &call, &permit, intent, wire.validate_only).await;
@@ -650,6 +650,11 @@ impl BackupHandler {
     /// Whether an operation must stop if one of its steps finds a consequence of this kind.
     fn refuses(&self, call: &AdmittedCall, kind: Kind) -> bool {
         !call.accepts(kind) && self.ctx.state().cluster.version >= RELEASE_0_5
+    }
+
+    /// An older schema lacks the later versions' sequences, which its own consequence says.
+    fn refuses_reused_ids(&self, call: &AdmittedCall) -> bool {
+        self.refuses(call, Kind::ReusedIds) && self.refuses(call, Kind::OlderSchema)
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {

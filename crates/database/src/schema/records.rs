@@ -77,14 +77,9 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Takes into account the versions that an operator has stated, and Reeve's own entry for an unfinished file.
+    /// Takes into account Reeve's own entry for an unfinished file.
     fn explain_differences(&mut self) {
         let (channel, differences) = (self.channel, &mut self.comparison.differences);
-        for (number, difference) in differences.iter_mut() {
-            if self.applied.0.contains(number) && self.ledger.is_stated(&channel.label(*number)) {
-                *difference = Difference::Unlisted;
-            }
-        }
         if let Some(checkpoint) = &self.checkpoint {
             let is_recorded_early =
                 channel.layout.history_table().is_some() && !unfinished::has_flag(channel.layout);
@@ -95,6 +90,10 @@ impl<'a> Records<'a> {
             };
             if is_own {
                 differences.remove(&checkpoint.version);
+            }
+            // Unlike golang-migrate's own dirty row, Reeve's does not say that all lower versions have run.
+            if is_own && channel.layout == Layout::GolangMigrate {
+                differences.retain(|_, difference| *difference != Difference::Found);
             }
         }
         if mutant::is_active(mutant::REPEAT_MIGRATION) {
@@ -137,6 +136,22 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
+    /// Whether the history is known to have listed all of the ledger's versions.
+    pub fn was_compared(&self) -> bool {
+        self.ledger.was_compared(self.channel)
+    }
+
+    /// Lets [`Records::catch_up`] list every version of the ledger, whatever the history says of it. Returns the number
+    /// of versions that need it.
+    pub fn trust_ledger(&mut self) -> usize {
+        for (number, difference) in &mut self.comparison.differences {
+            if self.applied.0.contains(number) {
+                *difference = Difference::Unlisted;
+            }
+        }
+        self.with(Difference::Unlisted).count()
+    }
+
     /// Adds to the history what only the ledger lists, and updates both for versions that the channel has renumbered,
     /// renamed or repaired. Returns whether there was anything to do.
     pub async fn catch_up(&self, session: &mut PgConnection) -> Result<bool, Error> {
@@ -144,18 +159,14 @@ impl<'a> Records<'a> {
         let mut sql = Vec::from_iter(history::create_table(setup).filter(|_| self.lacks_table));
         sql.extend(self.with(Difference::Unlisted).flat_map(|number| self.list(number)));
         sql.extend(self.ledger.catch_up(setup, versions)?);
+        sql.extend((!self.was_compared()).then(|| ledger::record_compared(self.channel)));
         self.write(session, sql).await
     }
 
-    /// Notes that an operator has stated the ledger's versions. A row that the history lacks now is then no sign of a
-    /// rollback, and [`Records::catch_up`] adds it.
-    pub(super) async fn record_stated(&self, session: &mut PgConnection) -> Result<(), Error> {
-        let stated = self.comparison.differences.keys().filter(|number| self.applied.0.contains(number));
-        let sql: Vec<String> = stated
-            .filter_map(|number| Some(ledger::record_stated(*number, self.channel.version(*number)?)))
-            .collect();
-        if !sql.is_empty() {
-            sqlx::raw_sql(tenants_own(sql.join(";\n"))).execute(session).await?;
+    /// If the history lists all of the ledger's versions, records that. A row that it loses later is then noticed.
+    pub(super) async fn record_if_complete(&self, session: &mut PgConnection) -> Result<(), Error> {
+        if !self.comparison.differences.keys().any(|number| self.applied.0.contains(number)) {
+            sqlx::raw_sql(tenants_own(ledger::record_compared(self.channel))).execute(session).await?;
         }
         Ok(())
     }
@@ -167,10 +178,10 @@ impl<'a> Records<'a> {
         if let Some(number) = self.with(Difference::RolledBack).next() {
             let version = self.applied.version();
             return Err(unknown(format!(
-                "{} was applied, but the history of {tool} no longer lists it. If it was rolled back, run `reeve \
-                 tenant migrate {tenant} --mark-undone --to {}`. If the database still has it, run `{}`",
+                "{} was applied, but the history of {tool} no longer lists it. If it was rolled back, run `{}`. If the \
+                 database still has it, run `{}`",
                 label(number),
-                label(version.min(number - 1)),
+                mark_undone_command(tenant, &label(version.min(number - 1))),
                 mark_applied_command(tenant, &label(version)),
             )));
         }
@@ -188,16 +199,21 @@ impl<'a> Records<'a> {
     /// Fails if the history has a failed migration, other than a version that `counts` rejects.
     fn check_failures(&self, tenant: &str, counts: impl Fn(&u32) -> bool) -> Result<(), Error> {
         let tool = self.channel.layout;
-        let (name, otherwise) =
-            match (self.with(Difference::Failed).find(counts), &self.comparison.other_failure) {
-                (Some(number), _) => {
-                    let command =
-                        mark_applied_command(tenant, &self.channel.label(number.max(self.applied.version())));
-                    (self.channel.label(number), format!(", or finish it by hand and run `{command}`"))
-                }
-                (None, Some(name)) => (name.clone(), String::new()),
-                (None, None) => return Ok(()),
-            };
+        let number = self.with(Difference::Failed).find(counts);
+        let Some(name) =
+            number.map(|number| self.channel.label(number)).or(self.comparison.other_failure.clone())
+        else {
+            return Ok(());
+        };
+        let (version, mut otherwise) = (self.applied.version(), String::new());
+        if let Some(number) = number.filter(|_| unfinished::has_flag(tool)) {
+            let command = mark_applied_command(tenant, &self.channel.label(number.max(version)));
+            otherwise = format!(", or finish it by hand and run `{command}`");
+            if !self.applied.0.contains(&number) {
+                let command = mark_undone_command(tenant, &self.channel.label(version));
+                otherwise += &format!(", or undo it by hand and run `{command}`");
+            }
+        }
         Err(unknown(format!(
             "the history of {tool} has {name} as failed, so it may be half-applied. Resolve that with {tool}{otherwise}"
         )))
@@ -254,14 +270,19 @@ impl<'a> Records<'a> {
     pub async fn mark_undone(&self, session: &mut PgConnection, target: u32) -> Result<BTreeSet<u32>, Error> {
         let later = target + 1..=self.applied.version();
         let listed: Vec<u32> = later.take_while(|number| !self.is(*number, Difference::RolledBack)).collect();
-        let mut sql = Vec::new();
+        let is_withdrawn = |number: &u32| {
+            *number > target && !self.applied.0.contains(number) && unfinished::has_flag(self.channel.layout)
+        };
+        let failed: Vec<u32> = self.with(Difference::Failed).filter(is_withdrawn).collect();
+        let mut sql: Vec<String> =
+            failed.iter().flat_map(|number| self.channel.withdraw(*number, false)).collect();
         for &number in listed.iter().rev() {
             self.check_way_back(number)?;
             let (version, previous) = (self.channel.version(number), self.channel.previous(number));
             sql.extend(version.and_then(|version| history::remove(&self.channel.setup, version, previous)));
         }
         let rolled_back = self.with(Difference::RolledBack).filter(|number| *number > target);
-        let undone: BTreeSet<u32> = rolled_back.chain(listed).collect();
+        let undone: BTreeSet<u32> = rolled_back.chain(listed).chain(failed).collect();
         sql.extend(undone.iter().map(|number| ledger::remove(*number)));
         self.write(session, sql).await?;
         Ok(undone)
@@ -328,6 +349,10 @@ impl<'a> Records<'a> {
 /// The command that records a version as applied.
 pub fn mark_applied_command(tenant: &str, version: &str) -> String {
     format!("reeve tenant migrate {tenant} --mark-applied --to {version}")
+}
+
+fn mark_undone_command(tenant: &str, version: &str) -> String {
+    format!("reeve tenant migrate {tenant} --mark-undone --to {version}")
 }
 
 /// The rows of the history table of `setup`. `None` if the layout or the database has no such table.

@@ -11,7 +11,7 @@ pub mod progress;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ use reeve_host::outcome::Outcome;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as WireOutcome;
 use reeve_proto::v1::{StepKey, StepOrder, StepReport};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -62,6 +62,14 @@ const PROBE_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between attempts on a full disk. It is long, because each attempt may use up the last free space.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
+/// How long a step's report waits for the tenant's personal logins.
+const LOGINS_WAIT: Duration = Duration::from_secs(20);
+
+/// Asks to set up a tenant's personal logins now. Dropping the request answers it.
+pub(crate) struct LoginRequest {
+    pub tenant: TenantId,
+    _answer: oneshot::Sender<()>,
+}
 
 /// Executes step orders.
 pub struct StepExecutor {
@@ -75,6 +83,8 @@ pub struct StepExecutor {
     pub credentials: Arc<dyn CredentialSource>,
     pub allowed: AllowedObjects,
     pub progress: ProgressBoard,
+    /// Set once the tasks for personal logins run.
+    pub(crate) login_requests: OnceLock<mpsc::Sender<LoginRequest>>,
     backups: Option<backup::Services>,
     /// A lock for each operation, used by the steps that do not lock their tenant.
     operations: Mutex<HashMap<String, Weak<TenantLock>>>,
@@ -161,6 +171,7 @@ impl StepExecutor {
             credentials,
             allowed,
             progress: ProgressBoard::default(),
+            login_requests: OnceLock::new(),
             backups: None,
             operations: Mutex::default(),
             permits,
@@ -216,6 +227,9 @@ impl StepExecutor {
         }
         let execution = async {
             let result = panics::contain(self.execute(kind, order, key)).await;
+            if matches!(result, Some(Ok(_))) && key.direction() != Direction::Undo {
+                self.wait_for_logins(kind.goal(), order).await;
+            }
             let why = "the agent panicked in this step; its log shows where";
             result.unwrap_or_else(|| Err(StepFailure::retry("STEP_FAILED", why)))
         };
@@ -242,6 +256,25 @@ impl StepExecutor {
         }
         failpoint::at(kind.name(), key.direction() == Direction::Undo, Failpoint::Journaled).await;
         Ok(done)
+    }
+
+    /// Lets the tenant's personal logins use its new database before the operation reports success. A restore ends with
+    /// its swap. A move's target gets the logins only with the switch, and its one step after that drops a database.
+    /// The caller must not hold the tenant's lock.
+    async fn wait_for_logins(&self, goal: Goal, order: &StepOrder) {
+        let is_due = matches!(goal, Goal::SwapDatabase | Goal::DropSideDatabase);
+        let (true, Some(requests), Ok(spec)) = (is_due, self.login_requests.get(), spec(order)) else {
+            return;
+        };
+        let (answer, answered) = oneshot::channel();
+        let asking = async {
+            // A failure drops the request, which ends the wait.
+            let _ = requests.send(LoginRequest { tenant: spec.id.clone(), _answer: answer }).await;
+            let _ = answered.await;
+        };
+        if tokio::time::timeout(LOGINS_WAIT, asking).await.is_err() {
+            warn!(tenant = %spec.id, "the tenant's personal logins are not set up yet; the agent keeps trying");
+        }
     }
 
     /// Runs `work` while no step runs on the tenant.

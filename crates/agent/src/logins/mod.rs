@@ -23,15 +23,16 @@ use reeve_domain::access::database_login::Access;
 use reeve_domain::ids::LoginId;
 use reeve_domain::{Stamp, TenantId};
 use reeve_proto::v1;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::executor::StepExecutor;
+use crate::executor::{LoginRequest, StepExecutor};
 use crate::hosting::Hosting;
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const REQUESTS_MAX: usize = 64;
 
 /// Logins by role name.
 type Logins = BTreeMap<String, Wanted>;
@@ -43,17 +44,38 @@ type Latest = watch::Receiver<Option<Arc<Logins>>>;
 pub fn start(executor: Arc<StepExecutor>, api: Api) {
     let tasks = executor.hosting.tasks().clone();
     let (publish, latest) = watch::channel(None);
-    tasks.spawn("login sync", follow(executor.hosting.clone(), api.clone(), publish));
+    let (ask, requests) = mpsc::channel(REQUESTS_MAX);
+    let (forward, forwarded) = mpsc::channel(REQUESTS_MAX);
+    executor.login_requests.get_or_init(|| ask);
+    tasks.spawn("login sync", follow(executor.hosting.clone(), api.clone(), publish, requests, forward));
     tasks.spawn("login sessions", sessions::run(executor.hosting.clone(), latest.clone()));
-    tasks.spawn("login roles", reconcile::run(executor, api, latest));
+    tasks.spawn("login roles", reconcile::run(executor, api, latest, forwarded));
 }
 
-async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
+/// Publishes the registry's list. Forwards a step's request once the published list is newer than that request.
+async fn follow(
+    hosting: Hosting,
+    api: Api,
+    publish: watch::Sender<Option<Arc<Logins>>>,
+    mut requests: mpsc::Receiver<LoginRequest>,
+    forward: mpsc::Sender<Vec<LoginRequest>>,
+) {
     let mut known_version = 0;
+    let mut waiting: Vec<LoginRequest> = Vec::new();
     loop {
-        let request = v1::SyncLoginsRequest { known_version, ..Default::default() };
+        waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+        // No list has the version 0, so the registry then answers at once.
+        let version = if waiting.is_empty() { known_version } else { 0 };
+        let request = v1::SyncLoginsRequest { known_version: version, ..Default::default() };
         let mut logins = api.logins();
-        let response = match timeout(SYNC_TIMEOUT, logins.sync_logins(request)).await {
+        let answer = tokio::select! {
+            answer = timeout(SYNC_TIMEOUT, logins.sync_logins(request)) => answer,
+            Some(first) = requests.recv(), if version != 0 => {
+                waiting.push(first);
+                continue;
+            }
+        };
+        let response = match answer {
             Ok(Ok(response)) => response.into_inner(),
             failed => {
                 debug!(error = ?failed.map(Result::err), "SyncLogins failed");
@@ -71,6 +93,12 @@ async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Lo
                 host.auditing().add_owners(owners.collect());
             }
             publish.send_replace(Some(Arc::new(wanted)));
+        }
+        let listed = publish.borrow().clone().unwrap_or_default();
+        waiting.retain(|request| listed.values().any(|login| login.tenant == request.tenant));
+        if !waiting.is_empty() {
+            // Do not wait for room, because that would delay revocations.
+            let _ = forward.try_send(std::mem::take(&mut waiting));
         }
     }
 }

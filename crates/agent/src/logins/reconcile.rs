@@ -14,11 +14,12 @@ use reeve_domain::TenantId;
 use reeve_domain::access::database_login::Access;
 use reeve_host::Mode;
 use reeve_proto::v1::{LoginStatus, SyncLoginsRequest};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
 use super::{Latest, Logins, SYNC_TIMEOUT};
-use crate::executor::StepExecutor;
+use crate::executor::{LoginRequest, StepExecutor};
 use crate::hosting::disable;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -40,7 +41,12 @@ struct Reconciler {
     has_roles: bool,
 }
 
-pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Latest) {
+pub(super) async fn run(
+    executor: Arc<StepExecutor>,
+    api: Api,
+    mut latest: Latest,
+    mut requests: mpsc::Receiver<Vec<LoginRequest>>,
+) {
     let hosting = executor.hosting.clone();
     let mut reconciler = Reconciler {
         executor,
@@ -50,9 +56,15 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
         has_roles: true,
     };
     loop {
-        if let Ok(Err(_)) = timeout(ROUND_EVERY, latest.changed()).await {
-            return;
-        }
+        // The end of the round drops these requests, which answers them.
+        let _requests = tokio::select! {
+            biased;
+            Some(waiting) = requests.recv() => waiting,
+            changed = timeout(ROUND_EVERY, latest.changed()) => match changed {
+                Ok(Err(_)) => return,
+                _ => Vec::new(),
+            },
+        };
         let wanted = latest.borrow_and_update().clone();
         let Some(wanted) = wanted.filter(|_| hosting.mode() == Mode::Primary && hosting.is_ready()) else {
             // While this member is not the primary, another member may create roles. So assume that roles exist.

@@ -1,8 +1,5 @@
 //! Asks a tenant and its twin the same questions, in one psql session each, and lists the answers that differ.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
 use anyhow::{Result, ensure};
 
 use super::outcome::{Difference, Topic};
@@ -11,9 +8,6 @@ use super::server::psql;
 
 /// The name of the tenant's personal read-only login.
 pub const READ_ONLY: &str = "read-only";
-/// No operation admits personal logins to a new database. The agent does that in rounds, which are a second apart.
-const READ_ONLY_WAIT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(300);
 const SETTINGS: [&str; 7] = [
     "timezone",
     "datestyle",
@@ -51,13 +45,9 @@ pub fn compare(login: &Login, rows: Option<u32>) -> Result<Vec<Difference>> {
     };
     let questions = questions(login.files, rows);
     let expected = ask(twin_url, &questions)?;
-    let began = Instant::now();
-    let found = loop {
-        match ask(&login.url, &questions) {
-            Ok(found) => break found,
-            Err(_) if login.name == READ_ONLY && began.elapsed() < READ_ONLY_WAIT => sleep(POLL),
-            Err(error) => return Ok(vec![differs(Topic::Login, "admitted", &error.to_string())]),
-        }
+    let found = match ask(&login.url, &questions) {
+        Ok(found) => found,
+        Err(error) => return Ok(vec![differs(Topic::Login, "admitted", &error.to_string())]),
     };
     let mut differences = Vec::new();
     for ((topic, _), (twin, tenant)) in questions.into_iter().zip(expected.iter().zip(&found)) {

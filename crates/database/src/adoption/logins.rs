@@ -145,10 +145,10 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     };
     let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
     let mut editor = Editor::open(server, &record.database, &progress).await?;
-    let (objects, account) = (editor.objects().await?, &server.connector().account);
+    let objects = editor.objects().await?;
     if !record.is_sealed {
         let poolers = Poolers::find(&mut editor.session).await?;
-        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
+        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, server);
         obstacles.extend(poolers.obstacle());
         if !obstacles.is_empty() {
             return Err(Error::permanent(REFUSED, obstacles.join(". ")));

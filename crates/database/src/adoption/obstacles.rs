@@ -99,8 +99,8 @@ fn cannot_act(server: &Server, survey: &Survey, owner: &str, what: &str) -> Stri
             "The superuser {owner} owns {what}; as {owner}, hand that to an ordinary role with ALTER … OWNER TO"
         ),
         false => format!(
-            "The agent's account lacks the privileges of the owner {owner}; run GRANT {} TO {account}",
-            quoted(owner)
+            "The agent's account lacks the privileges of the owner {owner}; run {}",
+            crate::roles::grant_advice(server.connector().major, &quoted(owner), &account)
         ),
     }
 }

@@ -12,6 +12,7 @@ use super::survey::Survey;
 use crate::error::Error;
 use crate::identifiers::{Ident, literal, quoted};
 use crate::roles;
+use crate::server::Server;
 
 /// Lets the role `$dump` read the relations of old logins, as far as the agent's account can grant that.
 const SHARE: &str = "DO $reeve$ DECLARE change text; BEGIN
@@ -84,8 +85,9 @@ pub(super) fn obstacles(
     renaming: &Renaming,
     survey: &Survey,
     objects: &[Object],
-    account: &str,
+    server: &Server,
 ) -> Vec<String> {
+    let (major, account) = (server.connector().major, quoted(&server.connector().account));
     let mut obstacles = Vec::new();
     for (owner, role) in &survey.roles {
         let labels = |test: fn(&Object) -> bool| {
@@ -97,7 +99,7 @@ pub(super) fn obstacles(
         if !role.is_usable && !stored.is_empty() {
             let remedy = match role.is_superuser {
                 true => format!("hand that to {} with ALTER … OWNER TO", renaming.owner()),
-                false => format!("run GRANT {} TO {}", quoted(owner), quoted(account)),
+                false => format!("run {}", roles::grant_advice(major, &quoted(owner), &account)),
             };
             obstacles.push(format!(
                 "{owner} owns {stored}, which the agent cannot take over; {remedy}, or drop that"

@@ -82,10 +82,11 @@ fn check_owners(server: &Server, record: &Record, survey: &Survey) -> Result<(),
     let of_database = record.before(DATABASE_KEY);
     for owner in record.renaming.owners.iter().chain(of_database.map(|access| &access.owner)) {
         let (role, account) = (quoted(owner), quoted(&server.connector().account));
+        let grant = roles::grant_advice(server.connector().major, &role, &account);
         let remedy = match survey.roles.get(owner) {
             Some(found) if found.is_usable => continue,
-            Some(_) => format!("GRANT {role} TO {account}"),
-            None => format!("CREATE ROLE {role}; GRANT {role} TO {account}"),
+            Some(_) => grant,
+            None => format!("CREATE ROLE {role}; {grant}"),
         };
         let why =
             format!("the agent cannot give the database back to its former owner {owner}; run {remedy}");

@@ -79,18 +79,18 @@ pub(crate) async fn sort(server: &Server, is_adopted: bool, settings: &[Setting]
             found.push(format!("the setting {shown} would be lost, because the server rejects {value}"));
         }
         if let Some(role) = &setting.role {
-            let (is_able, option) = match is_unprivileged {
-                true => (is_usable, ""),
-                false => (can_be_altered, " WITH ADMIN OPTION"),
+            let (is_able, grant) = match is_unprivileged {
+                true => {
+                    (is_usable, crate::roles::grant_advice(server.connector().major, &quoted(role), &account))
+                }
+                false => (can_be_altered, format!("GRANT {} TO {account} WITH ADMIN OPTION", quoted(role))),
             };
             match is_able {
                 // The role has been dropped.
                 None => continue,
                 Some(true) => {}
-                Some(false) => found.push(format!(
-                    "the settings that {role} has in the database would be lost; run GRANT {} TO {account}{option}",
-                    quoted(role)
-                )),
+                Some(false) => found
+                    .push(format!("the settings that {role} has in the database would be lost; run {grant}")),
             }
         }
         if found.is_empty() {

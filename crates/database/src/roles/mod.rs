@@ -97,6 +97,14 @@ pub(crate) fn create_if_missing(role: &str, options: &str) -> String {
     )
 }
 
+/// The statement with which an administrator lets `member` act for `role`, on this major version. Both are quoted.
+///
+/// Since PostgreSQL 16, a role's creator is already its member, without these options. A plain `GRANT` leaves that so.
+pub(crate) fn grant_advice(major: u32, role: &str, member: &str) -> String {
+    let options = if major >= 16 { " WITH INHERIT TRUE, SET TRUE" } else { "" };
+    format!("GRANT {role} TO {member}{options}")
+}
+
 /// The setting that each superuser and personal login gets, in the format of `pg_db_role_setting`.
 pub const EVERY_STATEMENT: &str = "log_statement=all";
 /// An additional setting for personal logins. In the extended protocol, `log_statement` misses a statement that fails

@@ -460,3 +460,15 @@ async fn dump(postgres: &Postgres, database: &str) -> Vec<String> {
         .map(str::to_owned)
         .collect()
 }
+
+#[tokio::test]
+async fn the_advised_grant_works_for_an_owner_that_the_account_has_created() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(&format!("SET ROLE {ADMIN}; CREATE ROLE owner LOGIN; RESET ROLE")).await;
+    create(postgres, "clinic", "CREATE TABLE bed ()").await;
+    let channel = channel(&Case::default());
+    let refusal = adopt(postgres, "clinic", &channel).await.map(drop).unwrap_err().to_string();
+    let advice = &refusal[refusal.find("GRANT \"owner\"").unwrap()..];
+    postgres.as_operator(advice.split(". ").next().unwrap()).await;
+    adopt(postgres, "clinic", &channel).await.unwrap();
+}

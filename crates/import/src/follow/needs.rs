@@ -152,8 +152,10 @@ async fn of_server(
     let mut staying = closing::backends(session, &foreign.database).await.map_err(failed)?;
     staying.retain(|one| !(one.can_be_ended && one.is_visible));
 
+    // Since PostgreSQL 16, a plain GRANT leaves a membership that is not inherited as it is.
+    let inherit = if foreign.major >= 16 { " WITH INHERIT TRUE" } else { "" };
     let replication = match provider {
-        "rds" => format!("GRANT rds_replication TO {role}"),
+        "rds" => format!("GRANT rds_replication TO {role}{inherit}"),
         _ => format!("ALTER ROLE {role} REPLICATION"),
     };
     let needs = vec![
@@ -187,7 +189,7 @@ async fn of_server(
         need(
             owners.is_empty(),
             "ownership of every table",
-            format!("import as a superuser, or GRANT {} TO {role}", owners.join(", ")),
+            format!("import as a superuser, or GRANT {} TO {role}{inherit}", owners.join(", ")),
         ),
         need(
             unreadable.is_empty(),
@@ -202,7 +204,7 @@ async fn of_server(
         need(
             staying.iter().all(|one| one.is_superuser),
             "the right to see the transactions of the database's sessions, and to end them",
-            format!("GRANT pg_read_all_stats, pg_signal_backend TO {role}"),
+            format!("GRANT pg_read_all_stats, pg_signal_backend TO {role}{inherit}"),
         ),
     ];
     let mut notes = Vec::new();

@@ -36,8 +36,8 @@ pub(super) async fn obstacles(
             obstacles.push(format!("the publication {name} would be left out, because {why}"));
         } else if let Owner::Account = owner(server, publication, is_in_place).await? {
             let (role, account) = (quoted(&publication.owner), quoted(&server.connector().account));
-            obstacles
-                .push(format!("the publication {name} would lose its owner; run GRANT {role} TO {account}"));
+            let grant = crate::roles::grant_advice(server.connector().major, &role, &account);
+            obstacles.push(format!("the publication {name} would lose its owner; run {grant}"));
         }
     }
     Ok(obstacles)

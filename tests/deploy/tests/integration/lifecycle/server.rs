@@ -51,7 +51,9 @@ impl Server {
         // As on a managed service, the account has created the roles. An adoption needs it to be a member of the owner,
         // and of a role with settings. An import that follows needs an owner that may replicate and end sessions.
         let script = format!(
-            "SET ROLE {ACCOUNT}; {} GRANT {OWNER}, {RESTRICTED} TO {ACCOUNT}; RESET ROLE;
+            "SET ROLE {ACCOUNT}; {} RESET ROLE;
+            SELECT CASE WHEN :SERVER_VERSION_NUM < 160000 THEN '' ELSE 'WITH INHERIT TRUE, SET TRUE' END AS options \\gset
+            GRANT {OWNER}, {RESTRICTED} TO {ACCOUNT} :options;
             GRANT pg_read_all_data TO {AUDITOR};
             ALTER ROLE {OWNER} REPLICATION; GRANT pg_signal_backend TO {OWNER};",
             roles.concat()

@@ -78,7 +78,11 @@ pub const VERBS: &[Verb] = &[
         Kind::DataLoss,
         Kind::SlotLoss,
     ]),
-    verb("tenant undelete", Changes, ITEM).reason().accepts(&[Kind::OlderSchema, Kind::OtherSettings]),
+    verb("tenant undelete", Changes, ITEM).reason().accepts(&[
+        Kind::OlderSchema,
+        Kind::MajorUpgrade,
+        Kind::OtherSettings,
+    ]),
     verb("tenant reclaim", Changes, ITEM).reason().accepts(&[Kind::OtherSettings]),
     verb("tenant erase", Destroys, ITEM).reason().accepts(&[Kind::CopiesRemain, Kind::RowsRemain]),
     verb("tenant erasure", Reads, ITEM),
@@ -139,6 +143,7 @@ pub const VERBS: &[Verb] = &[
         .reason()
         .accepts(&[Kind::StoreInUse]),
     verb("restore", Destroys, ITEM).reason().accepts(&[
+        Kind::MajorUpgrade,
         Kind::OlderSchema,
         Kind::ReusedIds,
         Kind::OtherSettings,
@@ -150,7 +155,7 @@ pub const VERBS: &[Verb] = &[
         Kind::SlotLoss,
     ]),
     verb("restore discard", Destroys, ITEM).reason(),
-    verb("recover", Changes, LIST).accepts(&[Kind::OtherSettings]),
+    verb("recover", Changes, LIST).accepts(&[Kind::MajorUpgrade, Kind::OtherSettings]),
     verb("mask init", Reads, ITEM).reason(),
     verb("mask check", Reads, ITEM).reason(),
     verb("cdc create", Changes, ITEM).reason(),
@@ -211,7 +216,7 @@ pub const VERBS: &[Verb] = &[
         Kind::SlotLoss,
     ]),
     verb("group drain", Destroys, BASIC).reason().accepts(MOVING),
-    verb("group recover", Destroys, LIST).reason().accepts(&[Kind::OtherSettings]),
+    verb("group recover", Destroys, LIST).reason().accepts(&[Kind::MajorUpgrade, Kind::OtherSettings]),
     verb("group progress", Reads, BASIC),
     verb("group cancel", Changes, BASIC),
     verb("region ls", Reads, NAMED_LIST).aliases(&["list"]),

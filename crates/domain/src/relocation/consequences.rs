@@ -51,7 +51,9 @@ fn of_recovery(state: &State, tenants: &[&Tenant], from: &Name, to: &Name) -> Ve
         }
     }
     let named = affected.into_iter().map(|(why, slugs)| format!("{}: {why}", some_names(slugs)));
-    named.map(|text| Kind::OtherSettings.because(text)).collect()
+    let upgrade = major_upgrade(from, to).filter(|_| !tenants.is_empty());
+    let upgrade = upgrade.map(|why| Kind::MajorUpgrade.because(why));
+    upgrade.into_iter().chain(named.map(|text| Kind::OtherSettings.because(text))).collect()
 }
 
 fn other_settings(state: &State, tenant: &Tenant, from: &Group, to: &Group) -> Option<String> {
@@ -193,7 +195,7 @@ fn refused_on(state: &State, source: &Group) -> &'static str {
     if state.is_external(&source.name) { "reads and writes" } else { "writes" }
 }
 
-fn major_upgrade(from: &Group, to: &Group) -> Option<String> {
+pub(crate) fn major_upgrade(from: &Group, to: &Group) -> Option<String> {
     let (old, new) = (from.major_version()?, to.major_version()?);
     (new > old).then(|| {
         format!(

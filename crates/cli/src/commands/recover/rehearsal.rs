@@ -66,8 +66,8 @@ async fn recover(
     let takeover = Takeover::Rehearsal { scratch_url: format!("file://{}", scratch.display()) };
     let mut progress = restore_registry(source, machine, &args.admin, checked.postgres, &takeover, session)?;
     let admin = start_registry(None, machine, &progress, session).await?;
-    // No application uses a rehearsal's tenants, so this machine may lack their locales.
-    let admin = admin.accepting(Kind::OtherSettings);
+    // No application uses a rehearsal's tenants, so this machine may lack their locales, or have a newer PostgreSQL.
+    let admin = admin.accepting(Kind::OtherSettings).accepting(Kind::MajorUpgrade);
     let recovered = groups::recover(machine, &mut progress, BTreeSet::new(), &admin).await?;
     Ok(Report::rehearsal(&progress, &recovered))
 }

@@ -365,6 +365,12 @@ pub(super) fn into_new_tenant(
         Some(group) => tenant::reserve_on(state, at, create, group)?,
         None => tenant::reserve(state, at, create, fallback.as_ref())?,
     }
+    if let Purpose::NewTenant(Some(original)) | Purpose::Undelete(original) = &restore.purpose
+        && let Some(from) = placement::last_group(state, original)
+    {
+        let to = state.group(&state.tenant(&tenant)?.placement.group)?;
+        placement::check_version(state, from, to).map_err(|why| Refusal::field("tenant", why))?;
+    }
     if let Some(inherited) = inherited.filter(|_| state.cluster.version >= RELEASE_0_5) {
         let inherited = inherited.fitted_to(state, &state.tenant(&tenant)?.placement.group);
         inherited.give_to(state, &tenant);
@@ -402,6 +408,9 @@ pub(crate) fn recover(
     }
     group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
     let (from, status) = origin(state, &tenant);
+    if let Some((lost, to)) = state.groups.get(&from).zip(state.groups.get(&order.to)) {
+        placement::check_version(state, lost, to).map_err(|why| Refusal::field("to_group", why))?;
+    }
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended)
         && !onboarding::is_unresolved(state, &tenant)
     {

@@ -7,17 +7,19 @@ use crate::consequence::{Consequence, Kind};
 use crate::group::{self, Group};
 use crate::ids::TenantId;
 use crate::machine::state::State;
+use crate::relocation::consequences::major_upgrade;
 use crate::relocation::server_settings;
 use crate::tenant::Create;
 use crate::tenant::profile::registered::Registered;
 use crate::values::Name;
 
-/// The consequence of an undelete or a copy whose group has other settings than the original's. Empty for other commands.
+/// The consequences of an undelete or a copy whose group has other settings or a newer PostgreSQL than the original's.
+/// Empty for other commands.
 pub fn consequences(state: &State, command: &Command) -> Vec<Consequence> {
-    Vec::from_iter(find(state, command))
+    find(state, command).unwrap_or_default()
 }
 
-fn find(state: &State, command: &Command) -> Option<Consequence> {
+fn find(state: &State, command: &Command) -> Option<Vec<Consequence>> {
     let (original, identity, copy) = match command {
         Command::Undelete(order) => (&order.tenant, &order.identity, None),
         Command::Clone(order) => (&order.original, &order.identity, Some(&order.slug)),
@@ -31,12 +33,27 @@ fn find(state: &State, command: &Command) -> Option<Consequence> {
     let to = state.groups.get(&to)?;
     let why = changes(state, &create, from, to).or_else(|| server_settings::unknown(state, from, to));
     let quota = Registered::of(state, original).obstacle(state, &to.name);
-    let why = why.into_iter().chain(quota).reduce(|first, second| format!("{first}; {second}"))?;
-    Some(Kind::OtherSettings.because(format!("{}: {why}", copy.unwrap_or(&create.slug))))
+    let why = why.into_iter().chain(quota).reduce(|first, second| format!("{first}; {second}"));
+    let slug = copy.unwrap_or(&create.slug);
+    let all = [(Kind::MajorUpgrade, major_upgrade(from, to)), (Kind::OtherSettings, why)];
+    Some(all.into_iter().filter_map(|(kind, why)| Some(kind.because(format!("{slug}: {}", why?)))).collect())
 }
 
-/// An undeleted tenant returns to its last group if it can. Otherwise, and for a copy, the usual choice holds, unless
-/// it changes a setting and a group in the original's region does not. `None` if the usual placement must decide.
+/// Fails if `to` runs an older major version of PostgreSQL than `from`, whose data it is to load.
+pub(super) fn check_version(state: &State, from: &Group, to: &Group) -> Result<(), String> {
+    match from.major_version().zip(to.major_version()) {
+        Some((needed, found)) if found < needed && state.cluster.version >= RELEASE_0_5 => Err(format!(
+            "group {} runs PostgreSQL {found}, which cannot load a dump of version {needed}; this tenant needs a \
+             group with PostgreSQL {needed} that can take it",
+            to.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// An undeleted tenant returns to its last group if it can. Otherwise, and for a copy, the original's major version of
+/// PostgreSQL comes first, and then a newer one. Among those groups the usual choice holds, unless it changes a setting
+/// and a group in the original's region does not. `None` if the usual placement must decide.
 pub(super) fn choose(state: &State, create: &Create, original: &TenantId, is_undelete: bool) -> Option<Name> {
     let last = last_group(state, original).filter(|_| state.cluster.version >= RELEASE_0_5)?;
     let registered = Registered::of(state, original);
@@ -44,11 +61,13 @@ pub(super) fn choose(state: &State, create: &Create, original: &TenantId, is_und
         changes(state, create, last, to).is_some() || registered.obstacle(state, &to.name).is_some()
     };
     let is_return = |to: &Group| is_undelete && to.name == last.name;
-    let usual = group::place(state, create.regions.first()?, create).ok();
-    let near = group::place_preferring(state, &last.region, create, |to| (!is_return(to), differs(to)));
+    let version = |to: &Group| (check_version(state, last, to).is_err(), major_upgrade(last, to).is_some());
+    let rank = |to: &Group| (!is_return(to), version(to), differs(to));
+    let usual = group::place_preferring(state, create.regions.first()?, create, version).ok();
+    let near = group::place_preferring(state, &last.region, create, rank);
     let near = near.ok().filter(|_| create.regions.contains(&last.region));
     let chosen = match (usual, near) {
-        (Some(usual), Some(near)) if is_return(near) || (differs(usual) && !differs(near)) => near,
+        (Some(usual), Some(near)) if rank(near) < rank(usual) => near,
         _ => usual.or(near)?,
     };
     Some(chosen.name.clone())

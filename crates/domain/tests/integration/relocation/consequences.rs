@@ -3,7 +3,7 @@
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::Undelete;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::restore::placement;
+use reeve_domain::backup::restore::{CloneTenant, Point, Recover, placement};
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::consequence::Consequence;
 use reeve_domain::group::ReportMember;
@@ -15,6 +15,7 @@ use reeve_domain::relocation::upgrade::Upgrade;
 use reeve_domain::relocation::{consequences, move_tenant};
 use reeve_domain::tenant::database_settings;
 use reeve_domain::tenant::profile::meaning;
+use reeve_domain::values::Slug;
 use reeve_domain::{Command, OperationId, Refusal};
 
 use super::evacuation::{finish, start};
@@ -296,4 +297,50 @@ fn an_undeleted_tenant_returns_to_its_group_or_other_settings_are_a_consequence(
 
     world.backup(undelete).unwrap();
     assert_eq!(world.state.tenants[&tenant(70)].placement.group, name("vn-1"));
+}
+
+#[test]
+fn a_copy_or_a_recovery_keeps_the_major_version_or_says_why_not() {
+    let order = CloneTenant {
+        original: tenant(1),
+        point: Point::Latest,
+        slug: Slug::parse("copy").unwrap(),
+        identity: identity(70),
+        accept_differences: Accept::Nothing,
+    };
+    let copy = Backup::Clone(Box::new(order));
+    let recovery =
+        evacuation::Recovery { to: name("vn-2"), method: evacuation::Method::Backup, micros: None };
+    let recovery = evacuation_order(Plan::Recover(recovery), Options::default());
+    let backed_up = |version: &str| {
+        let mut world = with_target(version, "");
+        world.back_up(1);
+        world
+    };
+    for version in ["14.9", "18.1"] {
+        let mut world = backed_up(version);
+        assert!(placement::consequences(&world.state, &copy).is_empty());
+        world.backup(copy.clone()).unwrap();
+        assert_eq!(world.state.tenants[&tenant(70)].placement.group, name("vn-1"));
+    }
+
+    let mut newer = backed_up("18.1");
+    newer.state.cordoned.insert(name("vn-1"));
+    assert_eq!(kinds(placement::consequences(&newer.state, &copy)), ["major_upgrade"]);
+    assert_eq!(kinds(consequences::of_evacuation(&newer.state, &recovery)), ["major_upgrade"]);
+
+    let mut older = backed_up("14.9");
+    older.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
+    assert_refused(older.backup(copy), "cannot load a dump of version 15");
+    let recover = |operation| {
+        Backup::Recover(Recover {
+            tenant: tenant(1),
+            operation,
+            from: name("vn-1"),
+            to: name("vn-2"),
+            from_backup: true,
+            accept_differences: Accept::Nothing,
+        })
+    };
+    assert_refused(older.start(recover), "cannot load a dump of version 15");
 }

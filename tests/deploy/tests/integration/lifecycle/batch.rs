@@ -132,8 +132,7 @@ fn upgrade(fleet: &mut Fleet, subjects: &[Subject]) -> Results {
         words += flag(fleet.archives && !target_archives && group != EXTERNAL, " --allow-no-pitr");
         words += touched.iter().map(|one| one.backup_loss()).max().unwrap_or_default();
         if touched.is_empty() {
-            // An upgrade cordons its group too, so that no copy is placed on the older version.
-            words = format!("group cordon {group}");
+            continue;
         }
         results.extend(share(touched, fleet.user.ok(&words).map(drop)));
     }

@@ -71,7 +71,7 @@ pub async fn join(config: &Config, token_file: &Path, has_trial: bool) -> anyhow
         // The required pgBackRest version depends on the installed PostgreSQL version. An OS package cannot declare
         // such a dependency, so check it here.
         let (bin_dir, data_dir) = (config.postgres.bin_dir.as_deref(), &config.postgres.data_dir);
-        if let Err(error) = check_programs(bin_dir, data_dir).await {
+        if let Err(error) = check_programs(bin_dir, data_dir, true).await {
             println!("warning: this host cannot archive WAL for restores by time: {error}");
         }
     }

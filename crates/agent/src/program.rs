@@ -61,6 +61,9 @@ enum AgentCommand {
         /// Do not try a scratch tenant, so that nothing on the server changes.
         #[arg(long)]
         no_trial: bool,
+        /// Do not check pgBackRest, which only point-in-time recovery needs.
+        #[arg(long)]
+        no_pitr: bool,
     },
     /// Open psql as superuser, for an emergency. Works without the registry and the agent.
     ///
@@ -160,12 +163,13 @@ fn start() -> anyhow::Result<()> {
         Some(AgentCommand::Join { token_file, no_trial }) => {
             runtime.block_on(agent::join(&layered.config, &token_file, !no_trial))
         }
-        Some(AgentCommand::Check { .. }) if !is_external => {
+        Some(AgentCommand::Check { no_pitr, .. }) if !is_external => {
             let postgres = &layered.config.postgres;
-            let checking = reeve_host::pitr::check_programs(postgres.bin_dir.as_deref(), &postgres.data_dir);
+            let checking =
+                reeve_host::pitr::check_programs(postgres.bin_dir.as_deref(), &postgres.data_dir, !no_pitr);
             runtime.block_on(checking).map(|found| println!("{found}")).map_err(anyhow::Error::from)
         }
-        Some(AgentCommand::Check { no_trial }) => runtime
+        Some(AgentCommand::Check { no_trial, .. }) => runtime
             .block_on(account::report::check(&layered.config, !no_trial))
             .map(|report| println!("{report}"))
             .map_err(anyhow::Error::from),

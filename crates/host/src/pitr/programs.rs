@@ -8,11 +8,19 @@ use tokio::process::Command;
 use super::config::check_version;
 use crate::installation::binaries;
 
-/// Checks that PostgreSQL and a compatible pgBackRest are installed. Returns a message that names both versions.
-pub async fn check_programs(bin_dir: Option<&Path>, data_dir: &Path) -> Result<String, Error> {
+/// Checks that PostgreSQL is installed, and with `archives` a compatible pgBackRest. Returns a message that names their
+/// versions.
+pub async fn check_programs(
+    bin_dir: Option<&Path>,
+    data_dir: &Path,
+    archives: bool,
+) -> Result<String, Error> {
     let version = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
     let bin_dir = binaries::find(bin_dir, version.as_deref().map(str::trim)).await?;
     let postgres = binaries::major_version(&bin_dir).await?.unwrap_or_default();
+    if !archives {
+        return Ok(format!("PostgreSQL {postgres} is installed"));
+    }
     let Ok(output) = Command::new("pgbackrest").arg("version").output().await else {
         return Err(Error::permanent(
             "NO_POSTGRES",

@@ -86,18 +86,12 @@ pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Checks PostgreSQL and pgBackRest, or the external server and its account. A dry run tries no scratch tenant on an
-/// external server.
-pub(super) fn agent(
-    layout: &Layout,
-    agent: &NewAgent,
-    node: String,
-    is_dry_run: bool,
-) -> Result<(), Failure> {
+/// Checks PostgreSQL and pgBackRest, or the external server and its account. `flags` are those of `reeve-agent check`.
+pub(super) fn agent(layout: &Layout, agent: &NewAgent, node: String, flags: &[&str]) -> Result<(), Failure> {
     let mut settings = agent.settings(vec![node]);
     merge(&mut settings, &layout.paths());
     let server_ca = agent.external.as_ref().map(|server| server.ca_pem.as_str());
-    match agent_objection(layout, settings, server_ca, is_dry_run)? {
+    match agent_objection(layout, settings, server_ca, flags)? {
         Some(why) => Err(Failure::error("the agent cannot run on this machine", why)),
         None => Ok(()),
     }
@@ -108,7 +102,7 @@ pub(super) fn agent_objection(
     layout: &Layout,
     mut settings: Table,
     server_ca: Option<&str>,
-    is_dry_run: bool,
+    flags: &[&str],
 ) -> Result<Option<String>, Failure> {
     let program = layout.program()?;
     let output = layout.as_owner(|| {
@@ -126,7 +120,7 @@ pub(super) fn agent_objection(
         }
         write_readable(&config, &toml::to_string(&settings).context("serializing the agent's settings")?)?;
         let mut command = Command::new(&program);
-        command.arg("--config").arg(&config).arg("check").args(is_dry_run.then_some("--no-trial"));
+        command.arg("--config").arg(&config).arg("check").args(flags);
         let output = command.current_dir("/").env_remove("RUST_BACKTRACE").stdin(Stdio::null()).output();
         Ok(output.with_context(|| format!("cannot run {}", program.display()))?)
     })?;

@@ -309,7 +309,7 @@ impl Host {
         {
             return Ok(());
         }
-        let Some(why) = checks::agent_objection(&self.layout, self.config.clone(), None, false)? else {
+        let Some(why) = checks::agent_objection(&self.layout, self.config.clone(), None, &[])? else {
             return Ok(());
         };
         let found =

@@ -103,6 +103,8 @@ pub(crate) struct Machine {
     pub account: Account,
     /// The folder with the PostgreSQL programs that a new agent runs. `None`: the newest version that is installed.
     pub bin_dir: Option<PathBuf>,
+    /// Whether a missing or outdated pgBackRest fails [`Machine::check`].
+    pub needs_pgbackrest: bool,
     bind: Option<IpAddr>,
     allow: Vec<Cidr>,
     base_port: u16,
@@ -173,6 +175,7 @@ impl Machine {
             host,
             account,
             bin_dir: None,
+            needs_pgbackrest: true,
             allow: args.allow.clone(),
             base_port: args.base_port,
             postgres_port: args.port,
@@ -277,7 +280,9 @@ impl Machine {
                 ports.push((self.public(self.postgres_port), "--postgres-port"));
             }
             let agent = self.new_agent(&self.agent_name(), "", "");
-            results.push(checks::agent(&self.agent, &agent, self.advertised().api, is_dry_run));
+            let mut flags = Vec::from_iter(is_dry_run.then_some("--no-trial"));
+            flags.extend((!self.needs_pgbackrest).then_some("--no-pitr"));
+            results.push(checks::agent(&self.agent, &agent, self.advertised().api, &flags));
         }
         results.extend(ports.into_iter().map(|(address, flag)| checks::port(address, flag)));
         results.extend(store.map(|folder| folder_store::check(folder, &self.node, &self.agent)));

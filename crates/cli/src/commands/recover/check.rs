@@ -90,6 +90,7 @@ pub(super) async fn run(
     let is_in_use = |machine: &Machine| production.is_some() && !machine.existing_files().is_empty();
     if let Some(machine) = machine.filter(|machine| purpose != Purpose::DryRun || !is_in_use(machine)) {
         machine.bin_dir = bin_dir;
+        machine.needs_pgbackrest = postgres.is_some();
         let is_lost = |group: &&GroupForecast| forecast.obstacle(group, &answering, postgres).is_none();
         if let Some(group) = forecast.groups.iter().find(is_lost).filter(|_| !machine.runs_postgres()) {
             let what = format!("{} cannot be recovered on this machine", group.name);

@@ -25,6 +25,7 @@ use anyhow::Context as _;
 use clap::Args;
 use reeve_domain::cluster::registry_restore::forecast::Forecast;
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
+use reeve_domain::consequence::Kind;
 use rustix::process::geteuid;
 
 use self::check::Purpose;
@@ -196,5 +197,6 @@ async fn start_registry(
     }
     // A backup from an earlier release has a lower version, at which a recovery would not compare its sources.
     machine.wait_for_newest_version(&admin).await?;
-    Ok(admin)
+    // Groups without a WAL archive lose nothing on a machine that cannot archive.
+    Ok(if progress.postgres.is_none() { admin.accepting(Kind::NoPitr) } else { admin })
 }

@@ -26,7 +26,7 @@ impl Fleet<'_> {
             ensure!(loss::registry_saved(self.user)? > changed);
             Ok(())
         })?;
-        // `reeve recover` needs a pgBackRest that suits PostgreSQL, and finds PostgreSQL only where packages put it.
+        // `reeve recover` finds the PostgreSQL for a WAL archive only where packages put it.
         let major = fs::read_to_string(self.user.0.join("first/postgres/PG_VERSION"))?;
         let is_packaged = ["/usr/lib/postgresql/", "/usr/pgsql-"]
             .iter()
@@ -38,7 +38,7 @@ impl Fleet<'_> {
         self.node = None;
 
         let (recovered, printed) =
-            if self.archives && is_packaged { self.recover_at_once()? } else { self.recover_in_steps()? };
+            if !self.archives || is_packaged { self.recover_at_once()? } else { self.recover_in_steps()? };
         self.groups = [recovered, "third".to_owned()];
         self.add_group("third", "timezone=Africa/Nairobi", None)?;
         self.add_external_agent()?;

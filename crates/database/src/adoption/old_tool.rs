@@ -2,7 +2,7 @@
 //!
 //! The former owner has the privileges of the tenant's owner role, but what it creates belongs to itself until the next
 //! catch-up. So the tenant's owner role gets privileges on those objects, and follows the former owner's default
-//! privileges.
+//! privileges. A trigger on the tool's history table gives the tenant's logins what the tool grants to mapped roles.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,13 @@ use super::renaming::Renaming;
 use super::survey::Survey;
 use super::take_over::has_default;
 use crate::error::Error;
-use crate::identifiers::quoted;
+use crate::identifiers::{literal, quoted};
+use crate::schema::privileges::{partitions, reader};
 use crate::server::Statement;
+use crate::server::adopted::with_this_tenant;
 
 const PRISMA: &str = include_str!("prisma.sql");
+const SHARE_GRANTS: &str = include_str!("share_grants.sql");
 
 /// One default privilege, with its kind of object and its schema.
 type Privilege = ((String, String), Grant);
@@ -35,6 +38,26 @@ pub(super) fn share_new_objects(renaming: &Renaming, survey: &Survey) -> Vec<Sta
         statements.extend(["TABLES", "SEQUENCES", "FUNCTIONS", "SCHEMAS"].map(grant));
     }
     statements
+}
+
+/// The statements that let the tenant's logins use a migration's objects as soon as the tool has recorded it.
+pub(super) fn share_grants(renaming: &Renaming, objects: &[Object], setup: &Setup) -> Vec<Statement> {
+    let mapped = serde_json::json!({ "": renaming.applications, "_read": renaming.readers });
+    let sql = with_this_tenant(SHARE_GRANTS)
+        .replace("$partitions", &partitions::close_statement())
+        .replace("$reader", &reader::grant_statement());
+    let history = setup.history_names().map(|(_, table)| table);
+    let tables = objects.iter().filter(|one| one.kind == Kind::Table && Some(&*one.short_name) == history);
+    let trigger = |table: &Object| {
+        format!(
+            "CREATE OR REPLACE TRIGGER reeve_share_grants AFTER INSERT OR UPDATE ON {} \
+             FOR EACH STATEMENT EXECUTE FUNCTION _reeve.share_grants({})",
+            table.name,
+            literal(&mapped.to_string())
+        )
+    };
+    let own = format!("ALTER FUNCTION _reeve.share_grants() OWNER TO {}", quoted(&renaming.ddl()));
+    tables.flat_map(|table| [sql.clone(), trigger(table), own.clone()]).collect()
 }
 
 /// The statements that let Prisma attach a new sequence to an old table, which needs both to have one owner.

@@ -27,7 +27,8 @@ const RENAMED_DATABASE: &str = "SELECT datname::text FROM pg_database, aclexplod
 /// The statements that drop the schema `_reeve`. Without `CASCADE`, they cannot drop a view that the team has built
 /// on it.
 const DROP_REEVE: &str = "SELECT statement FROM pg_namespace n, LATERAL (
-        SELECT 0, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgname = 'reeve_act_as_owner'
+        SELECT 0, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+        WHERE tgname IN ('reeve_act_as_owner', 'reeve_share_grants')
         UNION ALL SELECT 1, 'DROP TABLE ' || oid::regclass FROM pg_class WHERE relnamespace = n.oid AND relkind = 'r'
         UNION ALL SELECT 2, 'DROP ROUTINE ' || oid::regprocedure FROM pg_proc WHERE pronamespace = n.oid
         UNION ALL SELECT 3, 'DROP SCHEMA _reeve'

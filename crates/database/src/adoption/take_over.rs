@@ -219,6 +219,7 @@ fn prepare_for_migrations(
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
     statements.extend(old_tool::share_new_objects(renaming, survey));
+    statements.extend(old_tool::share_grants(renaming, objects, &channel.setup));
     statements.extend(old_tool::switch_role_for_prisma(renaming, objects, &channel.setup));
     statements
 }

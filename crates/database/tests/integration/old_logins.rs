@@ -13,8 +13,8 @@ use reeve_database::roles::{self, migrator};
 use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::TenantId;
-use reeve_schema::WithoutPolicies;
 use reeve_schema::roles::Role;
+use reeve_schema::{Layout, WithoutPolicies};
 
 use crate::adoption::{Case, ROLES, adopt, as_role, can_connect, channel, create, release};
 use crate::fixture::{Account, Postgres};
@@ -294,4 +294,38 @@ async fn the_old_tool_can_build_on_its_new_objects_and_change_its_default_privil
     migrate(postgres, tenant, &channel).await;
     assert_eq!(count(postgres, "intake", "public.later").await, "42501");
     assert_eq!(count(postgres, "stranger", "public.later").await, "1");
+}
+
+#[tokio::test]
+async fn the_tenants_logins_get_what_the_old_tool_grants_and_no_old_login_gains() {
+    for account in [Account::Ordinary, Account::SharedSuperuser] {
+        let postgres = &start(account, "CREATE ROLE intake LOGIN").await;
+        let sql = "CREATE TABLE fee (); GRANT SELECT ON fee TO app, intake; \
+            CREATE TABLE schema_migrations (version text PRIMARY KEY); INSERT INTO schema_migrations VALUES ('1')";
+        create(postgres, CLINIC, sql).await;
+        let roles = &[("app", Role::Application), ("intake", Role::Application), ("Report-1", Role::Reader)];
+        let mut channel = channel(&Case { roles, ..Case::default() });
+        (channel.layout, channel.setup.layout) = (Layout::Dbmate, Layout::Dbmate);
+        (channel.versions[0].name, channel.versions[1].name) = ("1_before".to_owned(), "2_after".to_owned());
+        let tenant = &adopt(postgres, CLINIC, &channel).await.unwrap().id;
+        let (own, reader) = (&format!("{tenant}_a"), &format!("{tenant}_read"));
+        let by_the_tool = "CREATE TABLE lab (id serial, is_secret boolean) PARTITION BY LIST (is_secret); \
+            CREATE TABLE lab_all PARTITION OF lab DEFAULT; INSERT INTO lab (is_secret) VALUES (true); \
+            ALTER TABLE lab ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON lab TO app, intake USING (NOT is_secret); \
+            CREATE POLICY every ON lab TO \"Report-1\" USING (true); GRANT SELECT ON lab TO \"Report-1\"; \
+            GRANT SELECT, INSERT ON lab, lab_all TO app, intake; GRANT USAGE ON lab_id_seq TO app, intake; \
+            CREATE TABLE pay (); GRANT SELECT ON pay TO intake; INSERT INTO schema_migrations VALUES ('2')";
+        run_as(postgres, "owner", by_the_tool).await;
+        run_as(postgres, own, "INSERT INTO lab (is_secret) VALUES (false)").await;
+        assert_eq!(count(postgres, own, "public.lab").await, "1");
+        assert_eq!(count(postgres, reader, "public.lab").await, "2");
+        assert_eq!(count(postgres, own, "public.lab_all").await, "42501");
+        assert_eq!(count(postgres, "app", "public.pay").await, "42501");
+        let revoke = "REVOKE SELECT ON lab FROM app; INSERT INTO schema_migrations VALUES ('3')";
+        run_as(postgres, "owner", revoke).await;
+        assert_eq!(count(postgres, "app", "public.lab").await, "42501");
+        catch_up(postgres, tenant).await;
+        assert_eq!(count(postgres, reader, "public.lab").await, "2");
+        release(postgres, tenant).await;
+    }
 }

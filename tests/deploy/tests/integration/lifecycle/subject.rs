@@ -126,9 +126,6 @@ impl Subject {
         let (mut logins, mut differences) = (Vec::new(), Vec::new());
         if self.state.is_tenant() {
             logins.extend(self.logins_of(fleet, &self.slug, self.reader.as_deref())?);
-            if self.may_have_tables_of_the_tool() {
-                logins.iter_mut().for_each(|login| login.files = 1);
-            }
             self.reader = logins[1].url.split_once('@').map(|(login, _)| login.to_owned());
             let (group, quota) = group_and_quota(fleet, &self.slug)?;
             self.group = group;
@@ -150,15 +147,6 @@ impl Subject {
             differences.extend(compare(login, rows.take())?);
         }
         Ok(differences)
-    }
-
-    /// The tenant's own logins get a table that the team's tool has created only when Reeve takes it over, as a rollout
-    /// or sealing does.
-    fn may_have_tables_of_the_tool(&self) -> bool {
-        let done = &self.outcome.sequence.operations;
-        self.state.stage == Stage::Adopted
-            && done.contains(&Operation::Deploy)
-            && done.last() != Some(&Operation::Rollout)
     }
 
     /// Compares a copy with the twin, without writing to either.

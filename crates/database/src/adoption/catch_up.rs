@@ -8,6 +8,7 @@ use sqlx::PgConnection;
 use super::apply::Editor;
 use super::gains::Gains;
 use super::logins::enlist;
+use super::objects::{Access, Kind};
 use super::poolers::Poolers;
 use super::record::Record;
 use super::review::some;
@@ -84,7 +85,7 @@ pub async fn follow_history_for_release(
 ) -> Result<(), Error> {
     let record = Record::read(server, tenant).await?;
     let trusts_history = record.as_ref().is_some_and(|record| record.trusts_history);
-    match follow_history(session, tenant, channel).await {
+    match follow_history(server, session, tenant, channel, record.as_ref()).await {
         Err(error) if error.code() == baseline::UNKNOWN && trusts_history => {}
         Err(error) if error.code() == baseline::UNKNOWN => return Ok(()),
         result => return result,
@@ -102,11 +103,19 @@ pub async fn follow_history_for_release(
 
 /// Records what the tool has applied. Then fails if the history does not match the channel.
 async fn follow_history(
+    server: &Server,
     session: &mut PgConnection,
     tenant: &TenantId,
     channel: &Channel,
+    record: Option<&Record>,
 ) -> Result<(), Error> {
-    let records = Records::read(session, channel).await?;
+    let mut records = Records::read(session, channel).await?;
+    let is_shared = |one: &&Record| one.renaming.applications.len() > 1 || one.renaming.readers.len() > 1;
+    if let Some(record) = record.filter(is_shared).filter(|_| !records.found().is_empty()) {
+        // A file may name only one of the roles that share a tenant's role. The others must neither gain nor lose.
+        grant_directly(server, record).await?;
+        records.keeps_role_names = true;
+    }
     records.record_found(session, tenant).await?;
     records.check(tenant.as_str())?;
     if records.applied.highest() > 0 {
@@ -114,4 +123,21 @@ async fn follow_history(
         baseline::read(session, channel, &order).await?;
     }
     Ok(())
+}
+
+/// Gives each mapped role a grant of its own for what it has through a tenant's role.
+async fn grant_directly(server: &Server, record: &Record) -> Result<(), Error> {
+    let (renaming, progress) = (&record.renaming, Progress::default());
+    let survey = survey(server, &record.database).await?;
+    let is_mapped = |role: &str| survey.roles.contains_key(role) && renaming.mapped().any(|one| one == role);
+    let mut editor = Editor::open(server, &record.database, &progress).await?;
+    editor
+        .change_each(|one| {
+            let Access { owner, grants } = &one.access;
+            let mut direct = renaming.backward(one.kind, grants);
+            direct.retain(|grant| grant.role().is_some_and(is_mapped));
+            ((one.is_content() || one.kind == Kind::Schema) && renaming.is_tenants(owner))
+                .then(|| Access::new(owner, grants.iter().cloned().chain(direct)))
+        })
+        .await
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use reeve_domain::TenantId;
 use reeve_schema::comparison::{self, Comparison, Difference};
-use reeve_schema::roles::TENANT;
+use reeve_schema::roles::{Role, RoleMap, TENANT};
 use reeve_schema::{Layout, Migration, Setup, applied, history, unfinished};
 use sqlx::{PgConnection, Row};
 
@@ -18,7 +18,7 @@ use super::ledger::{self, Ledger, Versions};
 use super::runner::UNDEFINED;
 use super::{Channel, privileges};
 use crate::error::Error;
-use crate::identifiers::tenants_own;
+use crate::identifiers::{quoted, tenants_own};
 use crate::mutant;
 
 /// Both records at the time they were read. Every `session` here acts as the tenant's owner role.
@@ -32,6 +32,8 @@ pub struct Records<'a> {
     rows: BTreeMap<Option<String>, Vec<applied::Row>>,
     lacks_table: bool,
     comparison: Comparison,
+    /// Whether a `GRANT` that the tool has run is repeated for the old role that it names, instead of a tenant's role.
+    pub(crate) keeps_role_names: bool,
 }
 
 impl<'a> Records<'a> {
@@ -45,6 +47,7 @@ impl<'a> Records<'a> {
             rows: BTreeMap::new(),
             lacks_table: false,
             comparison: Comparison::default(),
+            keeps_role_names: false,
         };
         let histories: Vec<(Option<&String>, Setup)> = channel.setup.each_history().collect();
         for (schema, setup) in histories {
@@ -309,9 +312,15 @@ impl<'a> Records<'a> {
         for file in numbers.iter().filter_map(|number| self.channel.version(*number)) {
             let path =
                 self.channel.setup.of_history(file.history.as_ref()).set_search_path().unwrap_or_default();
-            for statement in file.up.statements.iter().filter(|one| changes_mapped_grants(&one.sql)) {
-                scripts.push(format!("{path}; {}", statement.sql.replace(TENANT, tenant.as_str())));
+            let mut statements = mapped_grants(file);
+            if self.keeps_role_names {
+                statements
+                    .retain(|sql| sql.split_whitespace().any(|word| word.eq_ignore_ascii_case("REVOKE")));
+                statements.extend(grants_by_name(self.channel, file));
             }
+            scripts.extend(
+                statements.iter().map(|sql| format!("{path}; {}", sql.replace(TENANT, tenant.as_str()))),
+            );
         }
         for script in scripts {
             match sqlx::raw_sql(tenants_own(script)).execute(&mut *session).await.map_err(Error::from) {
@@ -370,6 +379,38 @@ pub(super) async fn select_rows(
         });
     }
     Ok(history)
+}
+
+fn mapped_grants(file: &Migration) -> Vec<String> {
+    file.up
+        .statements
+        .iter()
+        .filter(|one| changes_mapped_grants(&one.sql))
+        .map(|one| one.sql.clone())
+        .collect()
+}
+
+/// The file's grants and revocations once for each application or reader role, under that role's own name.
+fn grants_by_name(channel: &Channel, file: &Migration) -> Vec<String> {
+    let roles = &channel.setup.roles;
+    let names = [roles.names_of(Role::Application), roles.names_of(Role::Reader)].concat();
+    let nobody: RoleMap = names.iter().fold(roles.clone(), |map, name| map.with(name, Role::None));
+    // The tenant's roles have a suffix, except the application's.
+    let (with_suffix, mut statements) = (format!("{TENANT}_"), Vec::new());
+    for name in names {
+        let only = nobody.clone().with(name, Role::Application);
+        let (up, down) = (file.file.clone(), file.down_file.clone());
+        let parsed = Migration::parse_with(&only, channel.layout, file.kind, file.name.clone(), up, down);
+        let is_named = |sql: &String| sql.matches(TENANT).count() > sql.matches(with_suffix.as_str()).count();
+        for sql in parsed.iter().flat_map(mapped_grants).filter(is_named) {
+            // A release would give the grants of `Role::None` to the roles that the channel maps so.
+            let sql = sql.replace(&format!("{TENANT}_mig"), TENANT);
+            let parts: Vec<String> =
+                sql.split(with_suffix.as_str()).map(|part| part.replace(TENANT, &quoted(name))).collect();
+            statements.push(parts.join(&with_suffix));
+        }
+    }
+    statements
 }
 
 fn changes_mapped_grants(sql: &str) -> bool {

@@ -306,6 +306,52 @@ async fn what_the_team_does_after_the_adoption_takes_effect() {
 }
 
 #[tokio::test]
+async fn a_release_keeps_apart_the_roles_that_the_tools_last_file_tells_apart() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(&format!("{ROLES}; CREATE ROLE hr LOGIN")).await;
+    let before = "CREATE TABLE pay (); GRANT SELECT, DELETE ON pay TO app, hr";
+    let after = "CREATE TABLE public.bonus (); GRANT SELECT ON public.bonus TO hr; \
+        REVOKE ALL ON public.pay FROM hr; GRANT SELECT ON public.pay TO hr";
+    let history = "CREATE TABLE schema_migrations (version text); INSERT INTO schema_migrations VALUES ('1')";
+    let defaults = "ALTER DEFAULT PRIVILEGES GRANT INSERT ON TABLES TO app, hr";
+    create(postgres, "clinic", &format!("{before}; {history}; {defaults}")).await;
+    let roles = &[("app", Role::Application), ("hr", Role::Application)];
+    let mut channel = channel(&Case { roles, before, after, ..Case::default() });
+    (channel.layout, channel.setup.layout) = (Layout::Dbmate, Layout::Dbmate);
+    for (version, (name, sql)) in channel.versions.iter_mut().zip([("1_before", before), ("2_after", after)])
+    {
+        let file = File {
+            path: format!("{name}.sql"),
+            bytes: format!("-- migrate:up\n{sql};\n-- migrate:down\n").into(),
+        };
+        *version = Migration::parse_with(
+            &channel.setup.roles,
+            Layout::Dbmate,
+            Kind::Version,
+            name.to_owned(),
+            file,
+            None,
+        )
+        .unwrap();
+    }
+    let (server, tenant) =
+        (&postgres.server, &adopt_at(postgres, "clinic", &channel, None).await.unwrap().id);
+    let by_the_tool = format!("{after}; INSERT INTO public.schema_migrations VALUES ('2')");
+    as_role(postgres, "owner", "clinic", &by_the_tool).await.unwrap();
+
+    adoption::catch_up(server, tenant, &Progress::default()).await.unwrap();
+    let mut session = migrator::open(server, tenant).await.unwrap();
+    adoption::follow_history_for_release(server, &mut session, tenant, &channel).await.unwrap();
+    drop(session);
+    release(postgres, tenant).await;
+    let privileges = "SELECT concat(has_table_privilege('public.bonus', 'SELECT'), \
+        has_table_privilege('public.pay', 'SELECT'), has_table_privilege('public.pay', 'DELETE'))";
+    for (role, expected) in [("app", "ftt"), ("hr", "ttf")] {
+        assert_eq!(as_role(postgres, role, "clinic", privileges).await.unwrap(), [expected], "{role}");
+    }
+}
+
+#[tokio::test]
 async fn a_release_follows_renamed_roles_and_refuses_a_renamed_database() {
     let postgres = &Postgres::start(Account::Ordinary).await;
     postgres.as_operator(ROLES).await;

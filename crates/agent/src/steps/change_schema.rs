@@ -244,6 +244,10 @@ impl<'a> Migrator<'a> {
         let mut records = self.read_records().await?;
         privileges::prepare(server, self.session(), tenant, &channel.setup).await?;
         let (found, repeatables) = (records.found(), records.found_repeatables());
+        if let Some((first, last)) = found.first().zip(found.last()).filter(|_| server.is_adopted(tenant)) {
+            // The tool may have gone beyond the order's target, and the grants of those files are repeated too.
+            adoption::check_files(server, tenant, channel, (first - 1, *last)).await?;
+        }
         if !found.is_empty() || !repeatables.is_empty() {
             // The tool may have created objects while this attempt waited for its lock.
             adoption::catch_up(server, tenant, context.progress).await?;

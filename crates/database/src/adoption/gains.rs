@@ -13,6 +13,7 @@ use super::renaming::{READ_AND_WRITE, Renaming};
 use super::survey::{Role, Survey};
 use super::take_over::survey;
 use crate::error::Error;
+use crate::identifiers::quoted;
 use crate::schema::Channel;
 use crate::server::Server;
 
@@ -129,14 +130,14 @@ impl<'a> Gains<'a> {
 }
 
 /// Fails if migrating the tenant from the version `from` to the version `to` would give an old login the grants or
-/// policies of another role.
+/// policies of another role. Sealing does not end that, because a release gives them to every mapped role.
 pub async fn check_files(
     server: &Server,
     tenant: &TenantId,
     channel: &Channel,
     (from, to): (u32, u32),
 ) -> Result<(), Error> {
-    let Some(record) = Record::read(server, tenant).await?.filter(|record| !record.is_sealed) else {
+    let Some(record) = Record::read(server, tenant).await? else {
         return Ok(());
     };
     let survey = survey(server, &record.database).await?;
@@ -146,8 +147,10 @@ pub async fn check_files(
         if let Some(login) = gains.of_file(channel, file, is_down) {
             let why = format!(
                 "{} gives a grant or a policy to another role that the channel maps like the old login {login}, so \
-                 {login} would get it too; name both roles in the file, or seal the tenant first",
-                file.name
+                 {login} would get it too; name both roles in the file, or run ALTER ROLE {} NOLOGIN if it is \
+                 no longer used",
+                file.name,
+                quoted(login)
             );
             return Err(Error::permanent(REFUSED, why));
         }

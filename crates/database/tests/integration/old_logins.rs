@@ -161,6 +161,12 @@ async fn roles_that_are_mapped_together_gain_nothing_from_each_other() {
         let checked = adoption::check_files(&postgres.server, tenant, &with(after), (1, 2)).await;
         assert_eq!(checked.is_ok(), is_allowed, "{after}: {checked:?}");
     }
+    adoption::seal(&postgres.server, tenant).await.unwrap();
+    let apart = with("GRANT INSERT ON pay TO hr");
+    let refusal = adoption::check_files(&postgres.server, tenant, &apart, (1, 2)).await.unwrap_err();
+    assert!(refusal.to_string().contains("ALTER ROLE \"app\" NOLOGIN"), "{refusal}");
+    postgres.as_operator("ALTER ROLE app NOLOGIN").await;
+    adoption::check_files(&postgres.server, tenant, &apart, (1, 2)).await.unwrap();
 }
 
 #[tokio::test]

@@ -40,6 +40,9 @@ impl Source<'_> {
         database: &str,
         differences: &mut Differences,
     ) -> Result<DatabaseLoaded, Error> {
+        for object in self.recorded.iter().flat_map(|recorded| &recorded.left_out) {
+            differences.add_rows(object, "is not in the backup, because the agent could not read it");
+        }
         let mut snapshot = Snapshot::open(server, database).await?;
         let relations = relations::list(&mut snapshot.session).await?;
         let rows = match (self.masked_rows, self.recorded) {

@@ -42,6 +42,12 @@ impl LeftOut {
         self.names.iter().map(exclude).chain(self.large_objects.then(|| "--no-blobs".to_owned())).collect()
     }
 
+    /// The objects, as the differences of a restore name them.
+    pub(super) fn labels(&self) -> Vec<String> {
+        let relations = self.names.iter().map(|(schema, name)| format!("relation {schema}.{name}"));
+        relations.chain(self.large_objects.then(|| "every large object".to_owned())).collect()
+    }
+
     pub fn warning(&self) -> Option<String> {
         let names = self.names.iter().map(|(schema, name)| format!("{schema}.{name}"));
         let names =

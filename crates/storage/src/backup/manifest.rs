@@ -51,6 +51,9 @@ pub struct Contents {
     /// The relations whose computed values could not be read. A restore must recompute those values. Each relation is
     /// a materialized view or a table with generated columns.
     pub recomputed: Vec<String>,
+    /// What the database had and the backup lacks, such as `relation public.scratch`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

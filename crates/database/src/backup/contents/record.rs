@@ -60,7 +60,8 @@ pub async fn dump(
         recorded.rows_by_oid.insert(leaf.leaf_oids[0], sum.count);
     }
     let contents = recorded.finish(snapshot, out, &relations, progress).await?;
-    Ok((Contents { definitions, ..contents }, recorded.tables(&relations)))
+    let left_out = snapshot.left_out.labels();
+    Ok((Contents { definitions, left_out, ..contents }, recorded.tables(&relations)))
 }
 
 /// The row hashes and counts that were computed from a dump, for each relation.

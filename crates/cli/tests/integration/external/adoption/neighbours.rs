@@ -45,11 +45,19 @@ pub async fn work_as_before(external: &External) -> Result<()> {
     app.expect("tenant migrate clinic", 0, &[])?;
 
     team.run("analyst", DATABASE, "CREATE VIEW scratch.charts AS TABLE chart").await?;
-    team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id serial)").await?;
+    team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id int)").await?;
     // Only a superuser could give a restored database this grant.
     administer("REVOKE SELECT ON pg_authid FROM bouncer").await?;
-    for command in ["backup create clinic", "restore clinic --backup latest --confirm clinic"] {
-        app.expect(command, 0, &[])?;
+    for (command, status, printed) in [
+        ("backup create clinic", 0, &[][..]),
+        (
+            "restore clinic --backup latest --confirm clinic",
+            8,
+            &["scratch.unreadable", "--accept-row-differences"][..],
+        ),
+        ("restore clinic --backup latest --confirm clinic --accept-row-differences", 0, &[][..]),
+    ] {
+        app.expect(command, status, printed)?;
         team.expect("analyst", DATABASE, "SELECT count(*) FROM scratch.charts", "1")
             .await
             .context(command)?;

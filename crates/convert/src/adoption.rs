@@ -98,6 +98,7 @@ pub fn answer_from_wire(mut answer: v1::AdoptionAnswer) -> v1::AdoptionAnswer {
     let mut texts: Vec<&mut String> = Vec::new();
     texts.extend(answer.databases.iter_mut().map(|database| &mut database.name));
     texts.extend(answer.old_logins.iter_mut().map(|login| &mut login.role));
+    texts.extend(answer.sealing_obstacles.iter_mut());
     for plan in &mut answer.plans {
         let v1::AdoptionPlan { migration, drift, logins, changes, warnings, obstacles, .. } = plan;
         texts.push(migration);

@@ -48,6 +48,11 @@ impl Adoptions {
             let tenant = TenantId::parse(&question.tenant_id).ok();
             answer.old_logins =
                 external.old_logins(tenant.as_ref()).await.map_err(|error| error.to_string())?;
+            if let Some(tenant) = &tenant {
+                let found = Box::pin(adoption::sealing_obstacles(hosting.server(), tenant)).await;
+                answer.sealing_obstacles =
+                    found.unwrap_or_else(|error| vec![format!("Not checked: {error}")]);
+            }
         } else {
             let (name, executor) = (question.check.clone(), self.executor.clone());
             let run = |publish| check(executor, question, publish);

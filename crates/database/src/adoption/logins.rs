@@ -7,6 +7,7 @@ use super::apply::Editor;
 use super::other_owners;
 use super::poolers::Poolers;
 use super::record::Record;
+use super::survey::Survey;
 use super::take_over::{survey, take_pending};
 use crate::admission;
 use crate::error::Error;
@@ -138,6 +139,30 @@ pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Err
     server.execute_ending_blockers("postgres", &statements).await
 }
 
+/// What would make [`seal`] refuse the tenant. Changes nothing.
+pub async fn sealing_obstacles(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
+    let Some(record) = Record::read(server, tenant).await?.filter(|record| !record.is_sealed) else {
+        return Ok(Vec::new());
+    };
+    let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
+    let mut editor = Editor::open(server, &record.database, &progress).await?;
+    let poolers = Poolers::find(&mut editor.session).await?;
+    obstacles(&mut editor, &record, &survey, &poolers).await
+}
+
+async fn obstacles(
+    editor: &mut Editor<'_>,
+    record: &Record,
+    survey: &Survey,
+    poolers: &Poolers,
+) -> Result<Vec<String>, Error> {
+    let objects = editor.objects().await?;
+    let mut obstacles =
+        other_owners::obstacles(&record.renaming, survey, &objects, &editor.server.connector().account);
+    obstacles.extend(poolers.obstacle());
+    Ok(obstacles)
+}
+
 /// Refuses the tenant's old logins, and ends their sessions. Returns the logins that could connect until now.
 pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, Error> {
     let Some(mut record) = Record::read(server, tenant).await? else {
@@ -145,11 +170,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     };
     let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
     let mut editor = Editor::open(server, &record.database, &progress).await?;
-    let (objects, account) = (editor.objects().await?, &server.connector().account);
     if !record.is_sealed {
         let poolers = Poolers::find(&mut editor.session).await?;
-        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, account);
-        obstacles.extend(poolers.obstacle());
+        let obstacles = obstacles(&mut editor, &record, &survey, &poolers).await?;
         if !obstacles.is_empty() {
             return Err(Error::permanent(REFUSED, obstacles.join(". ")));
         }

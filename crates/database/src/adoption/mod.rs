@@ -44,7 +44,9 @@ mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history_for_release};
 pub use self::gains::check_files;
-pub use self::logins::{OldLogin, end_old_sessions, old_logins, old_sessions, seal, set_admission};
+pub use self::logins::{
+    OldLogin, end_old_sessions, old_logins, old_sessions, seal, sealing_obstacles, set_admission,
+};
 pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
 pub use self::restore::{prepare_swap, recorded_profile};

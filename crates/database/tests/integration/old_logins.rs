@@ -225,7 +225,9 @@ async fn a_restricted_logins_later_objects_keep_its_privileges() {
 
     let refusal = adoption::seal(server, tenant).await.unwrap_err().to_string();
     assert!(refusal.contains("guest owns") && can_connect(postgres, "guest", CLINIC).await, "{refusal}");
+    assert!(adoption::sealing_obstacles(server, tenant).await.unwrap().concat().contains("guest owns"));
     run_as(postgres, "guest", "DROP TABLE hidden").await;
+    assert_eq!(adoption::sealing_obstacles(server, tenant).await.unwrap(), [""; 0]);
     run_as(postgres, "analyst", "GRANT SELECT ON shown TO PUBLIC").await;
     adoption::seal(server, tenant).await.unwrap();
     for (rows, expected) in [("public.shown", "1"), ("public.charts()", "1"), ("public.own", "42501")] {

@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_silent_agent_is_not_taken_for_an_empty_list() {
         let groups_not_checked = [("rds-1".to_owned(), "no heartbeats".to_owned())].into_iter().collect();
-        let answers = Answers(Ok(v1::ListOldLoginsResponse { old_logins: Vec::new(), groups_not_checked }));
+        let answers = Answers(Ok(v1::ListOldLoginsResponse { groups_not_checked, ..Default::default() }));
         let placement = Some(v1::Placement { group: "rds-1".into(), ..Default::default() });
         assert_eq!(answers.of(&v1::Tenant { placement, ..Default::default() }).unwrap_err(), "no heartbeats");
     }

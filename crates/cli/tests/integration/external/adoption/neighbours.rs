@@ -46,6 +46,7 @@ pub async fn work_as_before(external: &External) -> Result<()> {
 
     team.run("analyst", DATABASE, "CREATE VIEW scratch.charts AS TABLE chart").await?;
     team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id int)").await?;
+    app.expect("tenant seal clinic --dry-run", 4, &["guest owns table scratch.unreadable"])?;
     // Only a superuser could give a restored database this grant.
     administer("REVOKE SELECT ON pg_authid FROM bouncer").await?;
     for (command, status, printed) in [

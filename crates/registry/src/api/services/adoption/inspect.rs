@@ -161,6 +161,9 @@ pub(in crate::api::services) async fn old_logins(
             Ok(mut answer) => {
                 answer.old_logins.retain(|login| tenants.contains(login.tenant_id.as_str()));
                 response.old_logins.append(&mut answer.old_logins);
+                if !wire.tenant.is_empty() {
+                    response.sealing_obstacles = answer.sealing_obstacles;
+                }
             }
             Err(why) => {
                 response.groups_not_checked.insert(name.to_string(), why);
@@ -170,24 +173,29 @@ pub(in crate::api::services) async fn old_logins(
     Ok(response)
 }
 
-/// What sealing this tenant would risk. The agent checks again when it seals the database.
+/// What sealing this tenant would risk. A dry run fails if the agent would refuse it. The agent checks both again when
+/// it seals the database.
 pub(super) async fn sealing_consequence(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     tenant: &TenantId,
-) -> Option<Consequence> {
+    is_dry_run: bool,
+) -> Result<Option<Consequence>, Status> {
     // Only the question goes to the leader, so a leader of release 0.4 can answer it.
     let listing = AdmittedCall { rpc: Rpc::TenantListOldLogins, message: None, ..call.clone() };
     let request = v1::ListOldLoginsRequest { tenant: tenant.to_string() };
     let (logins, not_checked) = match old_logins(ctx, &listing, &request).await {
+        Ok(list) if is_dry_run && !list.sealing_obstacles.is_empty() => {
+            return Err(error::status(Reason::WrongState, list.sealing_obstacles.join(". "), &[]));
+        }
         Ok(list) => (list.old_logins, list.groups_not_checked.into_values().next()),
         Err(status) => (Vec::new(), Some(status.message().to_owned())),
     };
     let logins: Vec<Sighting> = logins.iter().map(convert::sighting_from_wire).collect();
     let logins = not_checked.as_deref().map_or(Ok(logins.as_slice()), Err);
     let state = ctx.state();
-    let tenant = state.tenant(tenant).ok().filter(|tenant| state.is_unsealed(tenant))?;
-    watch::consequence(tenant.slug.as_str(), logins, controllers::now(&state))
+    let tenant = state.tenant(tenant).ok().filter(|tenant| state.is_unsealed(tenant));
+    Ok(tenant.and_then(|tenant| watch::consequence(tenant.slug.as_str(), logins, controllers::now(&state))))
 }
 
 /// The ids of the unsealed tenants that the caller may see. If `named` is not empty, only that tenant counts.

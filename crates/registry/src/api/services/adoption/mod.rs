@@ -62,7 +62,7 @@ pub(super) async fn seal(
     // A forced call does not wait for the agent's answer, which could not change the result.
     let found = match force && !wire.validate_only {
         true => None,
-        false => inspect::sealing_consequence(ctx, call, &tenant).await,
+        false => inspect::sealing_consequence(ctx, call, &tenant, wire.validate_only).await?,
     };
     let operation = OperationId::from_random(rand::random());
     let order = adoption::seal::Start { tenant, operation, force, turn };

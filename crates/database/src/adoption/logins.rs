@@ -4,11 +4,11 @@ use reeve_domain::TenantId;
 
 use super::REFUSED;
 use super::apply::Editor;
-use super::other_owners;
 use super::poolers::Poolers;
 use super::record::Record;
 use super::survey::Survey;
 use super::take_over::{survey, take_pending};
+use super::{old_tool, other_owners};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::quoted;
@@ -209,6 +209,7 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     if !record.is_sealed && take_pending(&mut editor, &mut record, &survey, true).await? {
         record.finish(&editor.objects().await?);
     }
+    editor.run("the history table", &[old_tool::DROP_PRISMA_TRIGGER.to_owned()]).await?;
     record.is_sealed = true;
     record.save(server).await?;
     // A login that had passed PostgreSQL's check before the revocation shows its session only now.

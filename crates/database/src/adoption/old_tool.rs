@@ -19,6 +19,8 @@ use crate::identifiers::quoted;
 use crate::server::Statement;
 
 const PRISMA: &str = include_str!("prisma.sql");
+/// Undoes [`switch_role_for_prisma`].
+pub(super) const DROP_PRISMA_TRIGGER: &str = "DROP FUNCTION IF EXISTS _reeve.act_as_owner() CASCADE";
 
 /// One default privilege, with its kind of object and its schema.
 type Privilege = ((String, String), Grant);
@@ -37,18 +39,19 @@ pub(super) fn share_new_objects(renaming: &Renaming, survey: &Survey) -> Vec<Sta
     statements
 }
 
-/// The statements that let Prisma attach a new sequence to an old table, which needs both to have one owner.
-///
-/// There are none if the channel's files name the former owner, because the tenant's owner role cannot give it objects.
-pub(super) fn switch_role_for_prisma(
-    renaming: &Renaming,
-    objects: &[Object],
-    setup: &Setup,
-) -> Vec<Statement> {
+/// The name of Prisma's history table, if Prisma can act as the tenant's owner role. It cannot if the channel's files
+/// name the former owner, because the tenant's owner role cannot give it objects.
+pub(super) fn prisma_history(renaming: &Renaming, setup: &Setup) -> Option<String> {
     let is_wanted = setup.layout == Layout::Prisma && setup.roles.get(renaming.owner()).is_none();
-    let history = setup.history_names().filter(|_| is_wanted).map(|(_, table)| table);
-    let tables = objects.iter().filter(|one| one.kind == Kind::Table && Some(&*one.short_name) == history);
-    let own = format!("ALTER FUNCTION _reeve.act_as_owner() OWNER TO {}", quoted(&renaming.ddl()));
+    setup.history_names().filter(|_| is_wanted).map(|(_, table)| table.to_owned())
+}
+
+/// The statements that let Prisma attach a new sequence to an old table, which needs both to have one owner. No dump
+/// has the trigger that they create.
+pub(super) fn switch_role_for_prisma(record: &Record, objects: &[Object]) -> Vec<Statement> {
+    let history = record.prisma_history.as_ref();
+    let tables = objects.iter().filter(|one| one.kind == Kind::Table && Some(&one.short_name) == history);
+    let own = format!("ALTER FUNCTION _reeve.act_as_owner() OWNER TO {}", quoted(&record.renaming.ddl()));
     tables.flat_map(|table| [PRISMA.replace("$history", &table.name), own.clone()]).collect()
 }
 

@@ -42,6 +42,9 @@ pub(super) struct Record {
     /// The logins that sealing spares. See `poolers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub poolers: BTreeSet<String>,
+    /// The table whose trigger makes Prisma act as the tenant's owner role until sealing. See `old_tool`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prisma_history: Option<String>,
     /// As they were before the adoption.
     pub properties: Profile,
     /// The default privileges of the former owner, before the adoption.
@@ -66,6 +69,7 @@ impl Record {
             trusts_history: true,
             renaming,
             poolers: BTreeSet::new(),
+            prisma_history: None,
             properties,
             defaults: defaults.into_iter().collect(),
             adopted_defaults: None,

@@ -48,7 +48,8 @@ pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) ->
     let objects = editor.objects().await?;
     let mut statements = set_defaults(&objects, renaming.owner(), &defaults_of(&objects, &renaming.ddl()));
     statements.extend(super::old_tool::share_new_objects(renaming, &found));
-    editor.run("the default privileges", &statements).await
+    editor.run("the default privileges", &statements).await?;
+    editor.run("the history table", &super::old_tool::switch_role_for_prisma(&record, &objects)).await
 }
 
 async fn read(server: &Server, tenant: &TenantId) -> Result<Option<Record>, Error> {

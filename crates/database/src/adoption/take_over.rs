@@ -86,6 +86,8 @@ pub async fn take_over(
     editor
         .run("the default privileges", &prepare_for_migrations(&record.renaming, &survey, &objects, channel))
         .await?;
+    record.prisma_history = old_tool::prisma_history(&record.renaming, &channel.setup);
+    editor.run("the history table", &old_tool::switch_role_for_prisma(&record, &objects)).await?;
 
     let mut session = migrator::open(server, &tenant.id).await?;
     let versions = finish_as_owner(&mut editor, &mut session, &tenant.id, request, channel).await;
@@ -219,7 +221,6 @@ fn prepare_for_migrations(
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
     statements.extend(old_tool::share_new_objects(renaming, survey));
-    statements.extend(old_tool::switch_role_for_prisma(renaming, objects, &channel.setup));
     statements
 }
 

@@ -48,9 +48,16 @@ pub struct Entry {
 
 impl Entry {
     /// Whether this is a trigger that the agent added to enforce a write freeze or a quota. Dumps omit the functions
-    /// that such triggers call, so the triggers cannot be restored.
+    /// that such triggers call, so the triggers cannot be restored. An adopted database's trigger for Prisma counts
+    /// too, and so do that trigger's function and its grants.
     pub(super) fn is_agent_trigger(&self) -> bool {
-        self.kind == "TRIGGER" && agent_schema::is_own_trigger(&self.create)
+        match self.kind.as_str() {
+            "TRIGGER" => {
+                agent_schema::is_own_trigger(&self.create) || self.name.ends_with(" reeve_act_as_owner")
+            }
+            "FUNCTION" | "ACL" => self.schema == "_reeve" && self.name.contains("act_as_owner"),
+            _ => false,
+        }
     }
 
     /// The entry's bytes, with `create` as its SQL, and without the column options that an older server refuses.

@@ -107,6 +107,8 @@ WITH members AS (
     SELECT t.tableoid, t.oid, format('trigger %I on %s', t.tgname, r.name),
         concat_ws('|', t.tgtype, t.tgenabled, t.tgdeferrable, t.tginitdeferred, t.tgargs), pg_get_triggerdef(t.oid)
     FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
+        -- No dump has an adopted database's trigger for Prisma.
+        AND t.tgname <> 'reeve_act_as_owner'
         -- Skip the triggers that the agent adds for a freeze or a quota. See agent_schema.rs.
         AND t.tgfoid NOT IN (SELECT objid FROM pg_depend d JOIN pg_extension e ON (e.tableoid, e.oid) = (d.refclassid, d.refobjid)
             WHERE e.extname = 'plpgsql' AND d.classid = 'pg_proc'::regclass AND d.deptype = 'e')

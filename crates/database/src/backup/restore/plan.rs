@@ -46,7 +46,7 @@ pub(super) fn phase(entry: &Entry) -> Phase {
         "ACL" if is_on(&["DATABASE ", "LARGE OBJECT"]) => Phase::Never,
         // An uploaded dump has the agent's triggers if the tenant's writes were frozen, or blocked by a quota, when
         // the dump was made.
-        "TRIGGER" if entry.is_agent_trigger() => Phase::Never,
+        _ if entry.is_agent_trigger() => Phase::Never,
         "SCHEMA" | "EXTENSION" => Phase::Extensions,
         "TABLE DATA" | "BLOB" | "BLOB METADATA" | "BLOBS" => Phase::Rows,
         "INDEX" | "CONSTRAINT" => Phase::Indexes,

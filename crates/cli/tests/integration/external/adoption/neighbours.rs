@@ -1,6 +1,6 @@
 //! Follows the other users of a database through its adoption: restricted logins, a pooler, a feed and Prisma.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::team::{APP, Team};
 use crate::external::life_cycle::{NO_CONNECT, expect_names, is_refused};
@@ -18,6 +18,9 @@ const TABLES: &str = "CREATE TABLE fee (id int PRIMARY KEY); CREATE SCHEMA scrat
 const AUTOINCREMENT: &str =
     "CREATE SEQUENCE fee_id_seq; ALTER TABLE fee ALTER id SET DEFAULT nextval('fee_id_seq');
     ALTER SEQUENCE fee_id_seq OWNED BY fee.id;";
+/// Counts the trigger that makes Prisma act as the tables' owner, and its function.
+const FOR_PRISMA: &str = "SELECT (SELECT count(*) FROM pg_trigger WHERE tgname = 'reeve_act_as_owner') \
+    + (SELECT count(*) FROM pg_proc WHERE proname = 'act_as_owner')";
 
 pub async fn work_as_before(external: &External) -> Result<()> {
     let team = Team(&external.provider);
@@ -66,8 +69,14 @@ pub async fn work_as_before(external: &External) -> Result<()> {
         expect_names(&app, "clinic", "An").await.context(command)?;
     }
 
+    ensure!(administer(FOR_PRISMA).await? == "2", "the restored database lacks the trigger for Prisma");
+    app.expect("restore clinic --backup latest --as clinic-copy --accept-row-differences", 0, &[])?;
+    let copied = external.provider.sql(&external.id("clinic-copy")?, FOR_PRISMA).await?;
+    ensure!(copied == "0", "a copy has the trigger for Prisma");
+
     administer("GRANT SELECT ON pg_authid TO bouncer").await?;
     app.expect("tenant seal clinic --force", 0, &["1 sealed"])?;
+    ensure!(administer(FOR_PRISMA).await? == "0", "a sealed database has the trigger for Prisma");
     team.expect("bouncer", DATABASE, "SELECT count(*) > 0 FROM pg_authid", "true").await?;
     is_refused(&team.login("feed", DATABASE), NO_CONNECT).await
 }

@@ -124,6 +124,8 @@ pub struct Applied {
     pub kept: DatabaseSettings,
     /// Why some of the settings were left out.
     pub obstacles: Vec<String>,
+    /// What the database lacks although [`obstacles`] could not foresee it.
+    pub warnings: Vec<String>,
 }
 
 /// Gives a side database the profile, except what [`obstacles`] names, and resets its other settings. Safe to repeat.
@@ -156,8 +158,8 @@ pub async fn apply(
         server.execute_ending_blockers("postgres", &[limit]).await?;
     }
     let kept = keep_values(server, tenant, database, &inherited).await?;
-    extras::apply(server, tenant, database, extras).await?;
-    Ok(Applied { found: catalog::read(server, database).await?, kept, obstacles })
+    let warnings = extras::apply(server, tenant, database, extras).await?;
+    Ok(Applied { found: catalog::read(server, database).await?, kept, obstacles, warnings })
 }
 
 /// Sets each of these values on the database, unless its sessions get that value anyway or it has one of its own. A

@@ -7,7 +7,6 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::extras::{Publication, Publishable, PublishedTable};
 use serde::de::DeserializeOwned;
 use sqlx::PgConnection;
-use tracing::warn;
 
 use crate::error::{Error, UNEXPECTED_RESULT};
 use crate::identifiers::{literal, ours, quoted};
@@ -118,8 +117,13 @@ pub(crate) fn can_create(server: &Server, publication: &Publication) -> bool {
 
 /// Creates the publication in one transaction, in place of any that has its name. The database must not be in use.
 ///
+/// Returns the tables whose entries PostgreSQL has refused.
+///
 /// A row filter runs no tenant's code: PostgreSQL allows only its own immutable functions and types there.
-pub(crate) async fn create(session: &mut PgConnection, publication: &Publication) -> Result<(), Error> {
+pub(crate) async fn create(
+    session: &mut PgConnection,
+    publication: &Publication,
+) -> Result<Vec<String>, Error> {
     let Publication {
         name,
         owner,
@@ -146,8 +150,11 @@ pub(crate) async fn create(session: &mut PgConnection, publication: &Publication
     statements
         .extend(schemas.iter().map(|one| format!("ALTER PUBLICATION {name} ADD TABLES IN SCHEMA {one}")));
     execute(session, statements.join("; ")).await?;
+    let mut refused = Vec::new();
     for (table, entry) in tables {
-        add_table(session, &name, table, entry).await?;
+        if !add_table(session, &name, table, entry).await? {
+            refused.push(table.clone());
+        }
     }
     if has_generated_columns.is_none() {
         cover_identities(session, &publication.name).await?;
@@ -165,7 +172,8 @@ pub(crate) async fn create(session: &mut PgConnection, publication: &Publication
              REVOKE CREATE ON DATABASE {database} FROM {owner}; COMMIT"
         ),
     };
-    execute(session, script).await
+    execute(session, script).await?;
+    Ok(refused)
 }
 
 /// Since version 18, PostgreSQL refuses a table's updates if its replica identity has a generated column that is not
@@ -179,14 +187,14 @@ pub(crate) async fn cover_identities(session: &mut PgConnection, name: &str) -> 
     }
 }
 
-/// Leaves the table out if PostgreSQL refuses its entry, as it does if a filter's column had another type at the
+/// Returns false if PostgreSQL refuses the table's entry, as it does if a filter's column had another type at the
 /// restored time. That must not prevent the restore.
 async fn add_table(
     session: &mut PgConnection,
     publication: &str,
     table: &str,
     entry: &PublishedTable,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let columns = entry.columns.as_ref().map(|all| format!(" ({})", Vec::from_iter(all.clone()).join(", ")));
     let filter = entry.filter.as_ref().map(|filter| format!(" WHERE ({filter})"));
     let add = format!(
@@ -196,10 +204,9 @@ async fn add_table(
     );
     match execute(session, add).await {
         Err(error) if error.is_permanent() => {
-            warn!(%error, publication, table, "a table is left out of a publication");
-            execute(session, "ROLLBACK TO entry; RELEASE entry".to_owned()).await
+            execute(session, "ROLLBACK TO entry; RELEASE entry".to_owned()).await.map(|()| false)
         }
-        added => added,
+        added => added.map(|()| true),
     }
 }
 

@@ -24,6 +24,16 @@ async fn a_tenant_keeps_its_extras_and_a_copy_gains_nothing_for_other_roles() {
     assert_eq!(copied.publications, Vec::from_iter(wanted.extras.publications.iter().map(owned)));
     assert!(copied.built_in_privileges.is_empty(), "{copied:?}");
 
+    // The filter's column had another type at the restored time, or did not exist.
+    for (filter, column) in [(r#"("id" ~~ 'a'::"text")"#, r#""id""#), (r#"("later" > 0)"#, r#""later""#)] {
+        let mut later = wanted.clone();
+        for entry in later.extras.publications[1].tables.values_mut() {
+            (entry.filter, entry.filter_columns) = (Some(filter.to_owned()), [column.to_owned()].into());
+        }
+        let warnings = profile::apply(server, &copy, copy.as_str(), &later).await.unwrap().warnings;
+        assert!(warnings.concat().contains(r#"names lacks "public"."patient""#), "{filter}: {warnings:?}");
+    }
+
     // What was dropped or revoked since does not come back with an undo.
     let extras = Extras { origin: wanted.extras.origin.clone(), ..Extras::default() };
     let left = apply(server, &tenant, &Profile { extras, ..Profile::default() }).await;

@@ -156,6 +156,7 @@ async fn load_into(
     warnings.extend(differences.refreshed);
     warnings.extend(restricted);
     warnings.extend(wanted.warnings);
+    warnings.extend(applied.warnings);
     Ok(proof.with_warnings(&warnings))
 }
 

@@ -198,7 +198,8 @@ pub(super) async fn carry_over(context: &Context<'_>, incoming: &str) -> Result<
         return Ok(Vec::new());
     };
     let profile = with_registered(context, live);
-    Ok(profile::apply(context.hosting.server(), &context.tenant.id, incoming, &profile).await?.obstacles)
+    let applied = profile::apply(context.hosting.server(), &context.tenant.id, incoming, &profile).await?;
+    Ok([applied.obstacles, applied.warnings].concat())
 }
 
 /// Gives a database that came with its whole server the values of the lost group. Returns a line for the proof, and the

@@ -54,7 +54,7 @@ pub(super) async fn create_options(server: &Server, extras: &Extras) -> Result<S
     tablespaces::create_option(server, extras.tablespace.as_deref()).await
 }
 
-/// Gives a side database the extras, except what [`obstacles`] names. Safe to repeat.
+/// Gives a side database the extras, except what [`obstacles`] names. Safe to repeat. Returns warnings.
 ///
 /// A restore in place must apply the backup's publications after its load, and the live ones before its swap. Only the
 /// backup knows how a table that has been dropped since was published.
@@ -63,11 +63,11 @@ pub(super) async fn apply(
     tenant: &TenantId,
     database: &str,
     extras: &Extras,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let Extras { origin: Some(from), tablespace: _, relation_tablespaces, publications, built_in_privileges } =
         extras
     else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let is_in_place = *from == origin(server, tenant);
     let mut session = server.control_even_if_closed(database).await?;
@@ -75,12 +75,12 @@ pub(super) async fn apply(
     // Moving a table to its tablespace copies it.
     execute(&mut session, "SET statement_timeout = 0".to_owned()).await?;
     tablespaces::move_relations(&mut session, relation_tablespaces).await?;
-    publications::apply(server, &mut session, tenant, publications, is_in_place).await?;
+    let warnings = publications::apply(server, &mut session, tenant, publications, is_in_place).await?;
     if is_in_place {
         built_in::apply(server, &mut session, built_in_privileges).await?;
     }
     let _ = session.close().await;
-    Ok(())
+    Ok(warnings)
 }
 
 fn origin(server: &Server, tenant: &TenantId) -> Origin {

@@ -1,6 +1,7 @@
 //! Gives a side database the tenant's publications, and chooses their owners.
 
 use reeve_domain::TenantId;
+use reeve_domain::consequence::some_names;
 use reeve_domain::tenant::profile::extras::{Publication, Publishable};
 use sqlx::{Connection, PgConnection};
 
@@ -52,13 +53,14 @@ fn obstacle(server: &Server, publication: &Publication) -> Option<&'static str> 
 }
 
 /// Creates the wanted publications, and drops the tenant's others. Leaves those that the account could not create again.
+/// Returns a warning for each publication that lacks a table which this database has.
 pub(super) async fn apply(
     server: &Server,
     session: &mut PgConnection,
     tenant: &TenantId,
     wanted: &[Publication],
     is_in_place: bool,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let own = list(server, session, tenant).await?;
     let mut fixed = Vec::new();
     for publication in &own {
@@ -72,12 +74,13 @@ pub(super) async fn apply(
         |one: &&Publication| obstacle(server, one).is_none() && !fixed.contains(&one.name.as_str());
     let wanted: Vec<&Publication> = wanted.iter().filter(is_possible).collect();
     if wanted.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let names: Vec<String> = wanted.iter().map(|one| one.name.clone()).collect();
     accept(server, tenant, &names).await?;
     let target = publishable(session).await?;
     let live = if own.is_empty() { Publishable::default() } else { of_live(server, tenant).await? };
+    let mut warnings = Vec::new();
     for publication in wanted {
         let own = own.iter().find(|one| one.name == publication.name);
         let mut fitted = publication.fitted(own, &target, &live);
@@ -86,11 +89,22 @@ pub(super) async fn apply(
             Owner::Same => {}
             Owner::Account => fitted.owner.clone_from(&server.connector().account),
         }
+        let is_unfit =
+            |table: &&String| target.tables.contains_key(*table) && !fitted.tables.contains_key(*table);
+        let mut left_out: Vec<String> = publication.tables.keys().filter(is_unfit).cloned().collect();
         if own != Some(&fitted) {
-            create(session, &fitted).await?;
+            left_out.extend(create(session, &fitted).await?);
+        }
+        if !left_out.is_empty() {
+            let warning = format!(
+                "the publication {} lacks {}, whose row filter or column list does not fit the loaded table",
+                publication.name,
+                some_names(&left_out)
+            );
+            warnings.push(warning.replace(char::is_control, "?"));
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// What the tenant's database has now. A lost or damaged database has nothing, because it must still be replaced.

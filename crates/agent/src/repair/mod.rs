@@ -69,7 +69,7 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
 /// Terminates forbidden sessions on a shared server. `$1` names a tenant or the canary database. The query ends other
 /// roles' sessions in that database, and the tenant's sessions in other databases. If `$4` is true, it also ends the
 /// tenant's sessions that lack TLS. `$2`: exempt roles. `$3`: exempt databases. If `$5` is true, other roles' sessions
-/// stay.
+/// stay. Those of an adopted database's pooler always do.
 const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid LEFT JOIN {databases} d ON d.oid = a.datid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
@@ -77,7 +77,8 @@ const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_st
     AND CASE WHEN left(a.usename, 14) = $1 AND a.usesysid IN {our_roles} \
         THEN (left(d.known_as, 14) = $1 AND a.datid IN {our_databases} OR a.datname = ANY ($3)) IS NOT true \
             OR $4 AND a.client_addr IS NOT NULL AND NOT s.ssl \
-        ELSE NOT $5 AND (a.datname = $1 OR left(d.known_as, 14) = $1) AND a.datid IN {our_databases} END";
+        ELSE NOT $5 AND (a.datname = $1 OR left(d.known_as, 14) = $1) AND a.datid IN {our_databases} \
+            AND a.usesysid::text NOT IN (SELECT unnest(poolers) FROM {adopted} p WHERE p.tenant = $1) END";
 /// Terminates the tenant's sessions that have uncommitted writes. They may hold locks that block `ALTER ROLE`.
 const END_WRITERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL AND usesysid IN {our_roles}";

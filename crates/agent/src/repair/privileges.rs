@@ -22,6 +22,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
     WHERE d.datname = $1 AND d.oid IN {our_databases} AND a.grantee <> d.datdba AND (a.grantee = 0 OR r.rolname IS NOT NULL) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
+    AND a.grantee::text NOT IN (SELECT unnest(poolers) FROM {adopted} p WHERE p.datname = $1) \
     AND (a.is_grantable OR coalesce(r.rolname <> ALL ($3), true))";
 
 /// Repairs the owners and privileges of the common databases.

@@ -1,6 +1,8 @@
 //! Finds the logins that may be consuming an adopted database's replication slots. Sealing spares them: no login of a
 //! tenant can take their place, and a slot without its consumer would hold WAL.
 
+use reeve_domain::TenantId;
+
 use super::record::Record;
 use crate::error::Error;
 use crate::identifiers::quoted;
@@ -20,10 +22,15 @@ pub(super) async fn list(server: &Server) -> Result<Vec<(String, String)>, Error
     Ok(sqlx::query_as(server.fill(LIST)).fetch_all(server).await?)
 }
 
-/// The statements that let the tenant's consumers connect after all other old logins are refused.
-pub(super) async fn admissions(server: &Server, record: &Record) -> Result<Vec<Statement>, Error> {
+/// The names of one tenant's consumers.
+pub(super) async fn of(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
+    let own = list(server).await?.into_iter().filter(|(id, _)| id == tenant.as_str());
+    Ok(own.map(|(_, role)| role).collect())
+}
+
+/// The statements that let these consumers connect after all other old logins are refused.
+pub(super) fn admissions(server: &Server, record: &Record, consumers: &[String]) -> Vec<Statement> {
     let option = if server.connector().major >= 16 { " WITH INHERIT TRUE" } else { "" };
-    let (tenant, former) = (record.renaming.tenant.as_str(), quoted(&record.renaming.former()));
-    let own = list(server).await?.into_iter().filter(|(id, _)| id == tenant);
-    Ok(own.map(|(_, role)| format!("GRANT {former} TO {}{option}", quoted(&role))).collect())
+    let former = quoted(&record.renaming.former());
+    consumers.iter().map(|role| format!("GRANT {former} TO {}{option}", quoted(role))).collect()
 }

@@ -8,7 +8,7 @@ use super::poolers::Poolers;
 use super::record::Record;
 use super::survey::Survey;
 use super::take_over::{survey, take_pending};
-use super::{old_tool, other_owners};
+use super::{consumers, old_tool, other_owners};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::quoted;
@@ -46,7 +46,12 @@ const SESSIONS: &str = with_old_logins!(
 );
 const END_SESSIONS: &str = with_old_logins!(
     "SELECT pg_terminate_backend(a.pid) FROM old o JOIN pg_stat_activity a ON a.datname = o.datname AND a.usesysid = o.id
-    WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)"
+    WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)
+    -- The consumers that sealing has spared can read tables.
+    UNION ALL SELECT pg_terminate_backend(a.pid) FROM {adopted} d JOIN pg_stat_activity a ON a.datname = d.datname
+    WHERE d.is_sealed AND (d.tenant = ANY ($1) OR $2) AND (d.former IN {our_roles}) IS TRUE
+        AND a.usesysid IN (SELECT member FROM pg_auth_members WHERE roleid = d.former AND member IN (TABLE others))
+        AND a.usesysid::text NOT IN (SELECT unnest(d.poolers))"
 );
 /// The statements that end every membership of an old role in the roles of the tenant `$1`, and that revoke the old
 /// roles' privileges on its database `$2`. They spare the logins `$3`.
@@ -94,7 +99,7 @@ pub async fn old_sessions(server: &Server) -> Result<Vec<(OldLogin, u32)>, Error
 async fn list(server: &Server, query: &str) -> Result<Vec<(OldLogin, u32)>, Error> {
     let mut rows: Vec<(String, String, bool, i64)> =
         sqlx::query_as(server.fill(query)).fetch_all(server).await?;
-    let consumers = super::consumers::list(server).await?;
+    let consumers = consumers::list(server).await?;
     rows.retain(|(tenant, role, ..)| !consumers.iter().any(|(id, name)| id == tenant && name == role));
     let parse = |(tenant, role, is_administrator, count): (String, String, bool, i64)| {
         Some((OldLogin { tenant: TenantId::parse(&tenant).ok()?, role, is_administrator }, count as u32))
@@ -182,10 +187,11 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     logins.retain(|login| login.tenant == *tenant);
     let revocations =
         sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
-    let poolers = Vec::from_iter(record.poolers.iter().cloned());
-    let revocations: Vec<Statement> = revocations.bind(poolers).fetch_all(server).await?;
-    let consumers = super::consumers::admissions(server, &record).await?;
-    let statements = [vec![admission::lock(tenant)], revocations, consumers].concat();
+    let consumers = consumers::of(server, tenant).await?;
+    let spared = Vec::from_iter(record.poolers.iter().chain(&consumers).cloned());
+    let revocations: Vec<Statement> = revocations.bind(spared).fetch_all(server).await?;
+    let admissions = consumers::admissions(server, &record, &consumers);
+    let statements = [vec![admission::lock(tenant)], revocations, admissions].concat();
     server.execute_ending_blockers("postgres", &statements).await?;
 
     // A REVOKE of what another role has granted only gives a warning.

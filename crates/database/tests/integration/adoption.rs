@@ -214,7 +214,10 @@ async fn what_cannot_be_adopted_safely_is_refused_and_stays_unchanged() {
 #[tokio::test]
 async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() {
     let postgres = &Postgres::start(Account::Ordinary).await;
-    postgres.as_operator(&format!("{ROLES}; CREATE ROLE feed LOGIN REPLICATION")).await;
+    postgres.as_operator(ROLES).await;
+    let feed = postgres.account("feed", "REPLICATION").await;
+    // On PostgreSQL 15, such a login connects through a grant of its own.
+    postgres.as_operator("ALTER ROLE feed NOINHERIT").await;
     let sql = "CREATE TABLE bed (id int PRIMARY KEY); CREATE TABLE cot (id int PRIMARY KEY); \
         GRANT SELECT ON bed TO feed; CREATE PUBLICATION beds FOR TABLE bed WHERE (id > 0)";
     create(postgres, "clinic", sql).await;
@@ -235,6 +238,10 @@ async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() 
     let found = crate::extras::reported(server, tenant, "clinic").await;
     assert!(found.len() == 1 && found[0].contains("stray"), "{found:?}");
     in_clinic(&ddl, "DROP PUBLICATION stray").await;
+    let _session = feed.control("clinic").await.unwrap();
+    adoption::set_admission(server, tenant, false).await.unwrap();
+    assert_eq!(adoption::end_old_sessions(server, &[tenant.to_string()], false).await.unwrap(), 1);
+    adoption::set_admission(server, tenant, true).await.unwrap();
 
     release(postgres, tenant).await;
     assert!(can_connect(postgres, "feed", "clinic").await);

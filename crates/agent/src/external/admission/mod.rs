@@ -140,7 +140,7 @@ impl Admission {
     /// databases stay.
     pub(super) async fn end_old_sessions(&self, server: &Server) -> Result<(), Error> {
         let list = self.list();
-        let is_closed = |tenant: &&TenantId| list.blocked.contains(tenant) && self.is_unsealed(tenant);
+        let is_closed = |tenant: &&TenantId| list.blocked.contains(tenant) && self.server.is_adopted(tenant);
         let tenants: Vec<String> =
             list.allowlists.keys().filter(is_closed).map(ToString::to_string).collect();
         if tenants.is_empty() {

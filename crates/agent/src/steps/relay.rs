@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 use reeve_database::Server;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::server::settings::SessionSettings;
-use reeve_database::server::stream;
+use reeve_database::server::{own_sessions, stream};
 use reeve_domain::TenantId;
 use reeve_schema::Removal;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -107,7 +107,10 @@ impl Relay {
                 SSL_REQUEST | GSS_REQUEST => client.write_all(b"N").await?,
                 CANCEL_REQUEST => break packet(code, &body),
                 _ => match self.startup(code, &body) {
-                    Some(startup) => break startup,
+                    Some(startup) => {
+                        own_sessions::note(&self.database);
+                        break startup;
+                    }
                     None => return client.write_all(&self.refusal()).await,
                 },
             }

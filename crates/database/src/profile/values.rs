@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::marks;
 use crate::server::stream::{self, Stream};
-use crate::server::{Server, foreign, own_sessions};
+use crate::server::{Server, foreign};
 
 const OPTIONS: &str = "-c client_encoding=UTF8 -c statement_timeout=0 -c lock_timeout=0 \
     -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 -c tcp_user_timeout=0 -c local_preload_libraries=";
@@ -27,9 +27,7 @@ pub(super) async fn read(server: &Server, database: &str) -> Result<DatabaseSett
     let (role, password) = (server.dump_role(database), server.dump_password(database));
     let since_17 = if server.connector().major >= 17 { " -c transaction_timeout=0" } else { "" };
     let options = format!("{OPTIONS}{since_17}");
-    let values = query(stream::open(server.connector()), &role, password, database, &options).await?;
-    own_sessions::note(database);
-    Ok(values)
+    query(stream::open(server.connector()), &role, password, database, &options).await
 }
 
 /// Like [`read`], on another server and with the login in `options`.

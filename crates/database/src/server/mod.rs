@@ -9,7 +9,7 @@ pub mod connector;
 mod facts;
 pub(crate) mod fence;
 pub mod foreign;
-pub(crate) mod own_sessions;
+pub mod own_sessions;
 pub mod settings;
 pub(crate) mod sharing;
 mod stale_backends;

@@ -8,7 +8,8 @@ static OPENED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 /// A second count, for the databases whose old logins are watched.
 static WATCHED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
-pub(crate) fn note(database: &str) {
+/// Call it at the login. A session that is noted later may be taken for an old login's.
+pub fn note(database: &str) {
     *OPENED.lock().entry(database.to_owned()).or_default() += 1;
     if let Some(count) = WATCHED.lock().get_mut(database) {
         *count += 1;

@@ -10,6 +10,7 @@ use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use zeroize::Zeroizing;
 
+use super::own_sessions;
 use super::stream::Stream;
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -83,6 +84,10 @@ pub(crate) async fn log_in(
         _ => return Err(Failure::Method),
     }
     session.read_until(b'Z').await?;
+    // PostgreSQL does not count replication sessions.
+    if !replicates {
+        own_sessions::note(login.database);
+    }
     Ok(session)
 }
 

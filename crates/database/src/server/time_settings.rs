@@ -15,7 +15,7 @@ use sqlx::postgres::PgConnectOptions;
 use tokio::time::timeout;
 
 use super::startup::{self, Failure, Login, field};
-use super::{TIMEOUT, connect, foreign, own_sessions};
+use super::{TIMEOUT, connect, foreign};
 use crate::marks;
 
 /// How long to wait until the first login no longer counts towards the role's connection limit.
@@ -50,7 +50,6 @@ impl TimeSettings {
         let started =
             timeout(TIMEOUT, startup::log_in(socket, &login, false)).await.map_err(io::Error::from)?;
         let mut session = started.map_err(login_error)?;
-        own_sessions::note(login.database);
         // The values are known, so a failure to end the session does not matter.
         let _ = timeout(END_TIMEOUT, session.end()).await;
         match session.reported.remove("TimeZone").zip(session.reported.remove("DateStyle")) {

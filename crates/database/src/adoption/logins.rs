@@ -4,10 +4,11 @@ use reeve_domain::TenantId;
 
 use super::REFUSED;
 use super::apply::Editor;
-use super::other_owners;
 use super::poolers::Poolers;
 use super::record::Record;
+use super::survey::Survey;
 use super::take_over::{survey, take_pending};
+use super::{consumers, old_tool, other_owners};
 use crate::admission;
 use crate::error::Error;
 use crate::identifiers::quoted;
@@ -45,7 +46,12 @@ const SESSIONS: &str = with_old_logins!(
 );
 const END_SESSIONS: &str = with_old_logins!(
     "SELECT pg_terminate_backend(a.pid) FROM old o JOIN pg_stat_activity a ON a.datname = o.datname AND a.usesysid = o.id
-    WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)"
+    WHERE NOT o.is_administrator AND (o.tenant = ANY ($1) OR $2)
+    -- The consumers that sealing has spared can read tables.
+    UNION ALL SELECT pg_terminate_backend(a.pid) FROM {adopted} d JOIN pg_stat_activity a ON a.datname = d.datname
+    WHERE d.is_sealed AND (d.tenant = ANY ($1) OR $2) AND (d.former IN {our_roles}) IS TRUE
+        AND a.usesysid IN (SELECT member FROM pg_auth_members WHERE roleid = d.former AND member IN (TABLE others))
+        AND a.usesysid::text NOT IN (SELECT unnest(d.poolers))"
 );
 /// The statements that end every membership of an old role in the roles of the tenant `$1`, and that revoke the old
 /// roles' privileges on its database `$2`. They spare the logins `$3`.
@@ -93,7 +99,7 @@ pub async fn old_sessions(server: &Server) -> Result<Vec<(OldLogin, u32)>, Error
 async fn list(server: &Server, query: &str) -> Result<Vec<(OldLogin, u32)>, Error> {
     let mut rows: Vec<(String, String, bool, i64)> =
         sqlx::query_as(server.fill(query)).fetch_all(server).await?;
-    let consumers = super::consumers::list(server).await?;
+    let consumers = consumers::list(server).await?;
     rows.retain(|(tenant, role, ..)| !consumers.iter().any(|(id, name)| id == tenant && name == role));
     let parse = |(tenant, role, is_administrator, count): (String, String, bool, i64)| {
         Some((OldLogin { tenant: TenantId::parse(&tenant).ok()?, role, is_administrator }, count as u32))
@@ -138,6 +144,29 @@ pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Err
     server.execute_ending_blockers("postgres", &statements).await
 }
 
+/// What would make [`seal`] refuse the tenant. Changes nothing.
+pub async fn sealing_obstacles(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
+    let Some(record) = Record::read(server, tenant).await?.filter(|record| !record.is_sealed) else {
+        return Ok(Vec::new());
+    };
+    let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
+    let mut editor = Editor::open(server, &record.database, &progress).await?;
+    let poolers = Poolers::find(&mut editor.session).await?;
+    obstacles(&mut editor, &record, &survey, &poolers).await
+}
+
+async fn obstacles(
+    editor: &mut Editor<'_>,
+    record: &Record,
+    survey: &Survey,
+    poolers: &Poolers,
+) -> Result<Vec<String>, Error> {
+    let objects = editor.objects().await?;
+    let mut obstacles = other_owners::obstacles(&record.renaming, survey, &objects, editor.server);
+    obstacles.extend(poolers.obstacle());
+    Ok(obstacles)
+}
+
 /// Refuses the tenant's old logins, and ends their sessions. Returns the logins that could connect until now.
 pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, Error> {
     let Some(mut record) = Record::read(server, tenant).await? else {
@@ -145,11 +174,9 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     };
     let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
     let mut editor = Editor::open(server, &record.database, &progress).await?;
-    let objects = editor.objects().await?;
     if !record.is_sealed {
         let poolers = Poolers::find(&mut editor.session).await?;
-        let mut obstacles = other_owners::obstacles(&record.renaming, &survey, &objects, server);
-        obstacles.extend(poolers.obstacle());
+        let obstacles = obstacles(&mut editor, &record, &survey, &poolers).await?;
         if !obstacles.is_empty() {
             return Err(Error::permanent(REFUSED, obstacles.join(". ")));
         }
@@ -159,10 +186,11 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     logins.retain(|login| login.tenant == *tenant);
     let revocations =
         sqlx::query_scalar(server.fill(REVOCATIONS)).bind(tenant.as_str()).bind(&record.database);
-    let poolers = Vec::from_iter(record.poolers.iter().cloned());
-    let revocations: Vec<Statement> = revocations.bind(poolers).fetch_all(server).await?;
-    let consumers = super::consumers::admissions(server, &record).await?;
-    let statements = [vec![admission::lock(tenant)], revocations, consumers].concat();
+    let consumers = consumers::of(server, tenant).await?;
+    let spared = Vec::from_iter(record.poolers.iter().chain(&consumers).cloned());
+    let revocations: Vec<Statement> = revocations.bind(spared).fetch_all(server).await?;
+    let admissions = consumers::admissions(server, &record, &consumers);
+    let statements = [vec![admission::lock(tenant)], revocations, admissions].concat();
     server.execute_ending_blockers("postgres", &statements).await?;
 
     // A REVOKE of what another role has granted only gives a warning.
@@ -186,6 +214,7 @@ pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, E
     if !record.is_sealed && take_pending(&mut editor, &mut record, &survey, true).await? {
         record.finish(&editor.objects().await?);
     }
+    editor.run("the history table", &[old_tool::DROP_TRIGGERS.to_owned()]).await?;
     record.is_sealed = true;
     record.save(server).await?;
     // A login that had passed PostgreSQL's check before the revocation shows its session only now.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use reeve_schema::{Layout, Setup};
+use serde::{Deserialize, Serialize};
 
 use super::apply::Editor;
 use super::objects::{Defaults, Grant, Grantee, Kind, Object, defaults_of, set_defaults};
@@ -22,6 +23,9 @@ use crate::server::adopted::with_this_tenant;
 
 const PRISMA: &str = include_str!("prisma.sql");
 const SHARE_GRANTS: &str = include_str!("share_grants.sql");
+/// Undoes [`add_triggers`].
+pub(super) const DROP_TRIGGERS: &str =
+    "DROP FUNCTION IF EXISTS _reeve.act_as_owner(), _reeve.share_grants() CASCADE";
 
 /// One default privilege, with its kind of object and its schema.
 type Privilege = ((String, String), Grant);
@@ -40,39 +44,49 @@ pub(super) fn share_new_objects(renaming: &Renaming, survey: &Survey) -> Vec<Sta
     statements
 }
 
-/// The statements that let the tenant's logins use a migration's objects as soon as the tool has recorded it.
-pub(super) fn share_grants(renaming: &Renaming, objects: &[Object], setup: &Setup) -> Vec<Statement> {
-    let mapped = serde_json::json!({ "": renaming.applications, "_read": renaming.readers });
-    let sql = with_this_tenant(SHARE_GRANTS)
-        .replace("$partitions", &partitions::close_statement())
-        .replace("$reader", &reader::grant_statement());
-    let history = setup.history_names().map(|(_, table)| table);
-    let tables = objects.iter().filter(|one| one.kind == Kind::Table && Some(&*one.short_name) == history);
-    let trigger = |table: &Object| {
-        format!(
-            "CREATE OR REPLACE TRIGGER reeve_share_grants AFTER INSERT OR UPDATE ON {} \
-             FOR EACH STATEMENT EXECUTE FUNCTION _reeve.share_grants({})",
-            table.name,
-            literal(&mapped.to_string())
-        )
-    };
-    let own = format!("ALTER FUNCTION _reeve.share_grants() OWNER TO {}", quoted(&renaming.ddl()));
-    tables.flat_map(|table| [sql.clone(), trigger(table), own.clone()]).collect()
+/// The tool's history table, which has Reeve's triggers until the tenant is sealed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct HistoryTable {
+    name: String,
+    /// Whether Prisma acts as the tenant's owner role, so that it can attach a new sequence to an old table. It cannot
+    /// if the channel's files name the former owner, because the tenant's owner role cannot give that role objects.
+    switches_role: bool,
 }
 
-/// The statements that let Prisma attach a new sequence to an old table, which needs both to have one owner.
-///
-/// There are none if the channel's files name the former owner, because the tenant's owner role cannot give it objects.
-pub(super) fn switch_role_for_prisma(
-    renaming: &Renaming,
-    objects: &[Object],
-    setup: &Setup,
-) -> Vec<Statement> {
-    let is_wanted = setup.layout == Layout::Prisma && setup.roles.get(renaming.owner()).is_none();
-    let history = setup.history_names().filter(|_| is_wanted).map(|(_, table)| table);
-    let tables = objects.iter().filter(|one| one.kind == Kind::Table && Some(&*one.short_name) == history);
-    let own = format!("ALTER FUNCTION _reeve.act_as_owner() OWNER TO {}", quoted(&renaming.ddl()));
-    tables.flat_map(|table| [PRISMA.replace("$history", &table.name), own.clone()]).collect()
+impl HistoryTable {
+    pub fn of(renaming: &Renaming, setup: &Setup) -> Option<HistoryTable> {
+        let switches_role = setup.layout == Layout::Prisma && setup.roles.get(renaming.owner()).is_none();
+        setup.history_names().map(|(_, name)| HistoryTable { name: name.to_owned(), switches_role })
+    }
+}
+
+/// The statements that add the triggers to the history table. One lets the tenant's logins use a migration's objects as
+/// soon as the tool has recorded it, and the other switches Prisma's role. No dump has these triggers.
+pub(super) fn add_triggers(record: &Record, objects: &[Object]) -> Vec<Statement> {
+    let (Some(history), renaming) = (&record.history_table, &record.renaming) else {
+        return Vec::new();
+    };
+    let mapped = serde_json::json!({ "": renaming.applications, "_read": renaming.readers });
+    let own = |function| format!("ALTER FUNCTION _reeve.{function}() OWNER TO {}", quoted(&renaming.ddl()));
+    let mut statements = Vec::new();
+    for table in objects.iter().filter(|one| one.kind == Kind::Table && one.short_name == history.name) {
+        statements.extend([
+            with_this_tenant(SHARE_GRANTS)
+                .replace("$partitions", &partitions::close_statement())
+                .replace("$reader", &reader::grant_statement()),
+            format!(
+                "CREATE OR REPLACE TRIGGER reeve_share_grants AFTER INSERT OR UPDATE ON {} \
+                 FOR EACH STATEMENT EXECUTE FUNCTION _reeve.share_grants({})",
+                table.name,
+                literal(&mapped.to_string())
+            ),
+            own("share_grants"),
+        ]);
+        if history.switches_role {
+            statements.extend([PRISMA.replace("$history", &table.name), own("act_as_owner")]);
+        }
+    }
+    statements
 }
 
 /// Keeps the default privileges of the former owner and of the tenant's owner role in step.

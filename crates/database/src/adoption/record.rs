@@ -42,6 +42,8 @@ pub(super) struct Record {
     /// The logins that sealing spares. See `poolers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub poolers: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_table: Option<super::old_tool::HistoryTable>,
     /// As they were before the adoption.
     pub properties: Profile,
     /// The default privileges of the former owner, before the adoption.
@@ -66,6 +68,7 @@ impl Record {
             trusts_history: true,
             renaming,
             poolers: BTreeSet::new(),
+            history_table: None,
             properties,
             defaults: defaults.into_iter().collect(),
             adopted_defaults: None,

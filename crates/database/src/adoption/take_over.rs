@@ -86,6 +86,8 @@ pub async fn take_over(
     editor
         .run("the default privileges", &prepare_for_migrations(&record.renaming, &survey, &objects, channel))
         .await?;
+    record.history_table = old_tool::HistoryTable::of(&record.renaming, &channel.setup);
+    editor.run("the history table", &old_tool::add_triggers(&record, &objects)).await?;
 
     let mut session = migrator::open(server, &tenant.id).await?;
     let versions = finish_as_owner(&mut editor, &mut session, &tenant.id, request, channel).await;
@@ -219,8 +221,6 @@ fn prepare_for_migrations(
         statements.extend(set_defaults(objects, renaming.owner(), &of_owner));
     }
     statements.extend(old_tool::share_new_objects(renaming, survey));
-    statements.extend(old_tool::share_grants(renaming, objects, &channel.setup));
-    statements.extend(old_tool::switch_role_for_prisma(renaming, objects, &channel.setup));
     statements
 }
 

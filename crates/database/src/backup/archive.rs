@@ -48,9 +48,18 @@ pub struct Entry {
 
 impl Entry {
     /// Whether this is a trigger that the agent added to enforce a write freeze or a quota. Dumps omit the functions
-    /// that such triggers call, so the triggers cannot be restored.
+    /// that such triggers call, so the triggers cannot be restored. The triggers on an adopted database's history
+    /// table count too, and so do their functions and grants.
     pub(super) fn is_agent_trigger(&self) -> bool {
-        self.kind == "TRIGGER" && agent_schema::is_own_trigger(&self.create)
+        let mut of_history = ["act_as_owner", "share_grants"].into_iter();
+        match self.kind.as_str() {
+            "TRIGGER" => {
+                agent_schema::is_own_trigger(&self.create)
+                    || of_history.any(|name| self.name.ends_with(&format!(" reeve_{name}")))
+            }
+            "FUNCTION" | "ACL" => self.schema == "_reeve" && of_history.any(|name| self.name.contains(name)),
+            _ => false,
+        }
     }
 
     /// The entry's bytes, with `create` as its SQL, and without the column options that an older server refuses.

@@ -125,6 +125,8 @@ pub struct Applied {
     pub kept: DatabaseSettings,
     /// Why some of the settings were left out.
     pub obstacles: Vec<String>,
+    /// What the database lacks although [`obstacles`] could not foresee it.
+    pub warnings: Vec<String>,
 }
 
 /// Gives a side database the profile, except what [`obstacles`] names, and resets its other settings. Safe to repeat.
@@ -157,8 +159,8 @@ pub async fn apply(
         server.execute_ending_blockers("postgres", &[limit]).await?;
     }
     let kept = keep_values(server, tenant, database, &inherited).await?;
-    extras::apply(server, tenant, database, extras).await?;
-    Ok(Applied { found: catalog::read(server, database).await?, kept, obstacles })
+    let warnings = extras::apply(server, tenant, database, extras).await?;
+    Ok(Applied { found: catalog::read(server, database).await?, kept, obstacles, warnings })
 }
 
 /// Sets each of these values on the database, unless its sessions get that value anyway or it has one of its own. A

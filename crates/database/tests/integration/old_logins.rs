@@ -161,6 +161,12 @@ async fn roles_that_are_mapped_together_gain_nothing_from_each_other() {
         let checked = adoption::check_files(&postgres.server, tenant, &with(after), (1, 2)).await;
         assert_eq!(checked.is_ok(), is_allowed, "{after}: {checked:?}");
     }
+    adoption::seal(&postgres.server, tenant).await.unwrap();
+    let apart = with("GRANT INSERT ON pay TO hr");
+    let refusal = adoption::check_files(&postgres.server, tenant, &apart, (1, 2)).await.unwrap_err();
+    assert!(refusal.to_string().contains("ALTER ROLE \"app\" NOLOGIN"), "{refusal}");
+    postgres.as_operator("ALTER ROLE app NOLOGIN").await;
+    adoption::check_files(&postgres.server, tenant, &apart, (1, 2)).await.unwrap();
 }
 
 #[tokio::test]
@@ -219,7 +225,9 @@ async fn a_restricted_logins_later_objects_keep_its_privileges() {
 
     let refusal = adoption::seal(server, tenant).await.unwrap_err().to_string();
     assert!(refusal.contains("guest owns") && can_connect(postgres, "guest", CLINIC).await, "{refusal}");
+    assert!(adoption::sealing_obstacles(server, tenant).await.unwrap().concat().contains("guest owns"));
     run_as(postgres, "guest", "DROP TABLE hidden").await;
+    assert_eq!(adoption::sealing_obstacles(server, tenant).await.unwrap(), [""; 0]);
     run_as(postgres, "analyst", "GRANT SELECT ON shown TO PUBLIC").await;
     adoption::seal(server, tenant).await.unwrap();
     for (rows, expected) in [("public.shown", "1"), ("public.charts()", "1"), ("public.own", "42501")] {

@@ -63,7 +63,7 @@ async fn migrations_and_loads_run_in_the_tenants_time_zone(postgres: &Postgres) 
     assert_ne!(zone_of_other().await, ["Asia/Tokyo"]);
     postgres.as_operator("ALTER SYSTEM SET timezone = 'Asia/Tokyo'").await;
     postgres.as_operator("ALTER SYSTEM SET log_timezone = 'Pacific/Chatham'").await;
-    postgres.as_operator("SELECT pg_reload_conf()").await;
+    postgres.as_operator("SELECT pg_reload_conf()::text").await;
     postgres.as_operator(&format!("ALTER DATABASE {} SET datestyle = 'SQL, DMY'", tenant.database())).await;
     // The server reloads both settings at once, but a session of sqlx shows only the second.
     let reloaded = reeve_local::until("the reload", Duration::from_secs(60), async || {

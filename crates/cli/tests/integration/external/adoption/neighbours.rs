@@ -1,6 +1,6 @@
 //! Follows the other users of a database through its adoption: restricted logins, a pooler, a feed and Prisma.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::team::{APP, Team};
 use crate::external::life_cycle::{NO_CONNECT, expect_names, is_refused};
@@ -18,6 +18,9 @@ const TABLES: &str = "CREATE TABLE fee (id int PRIMARY KEY); CREATE SCHEMA scrat
 const AUTOINCREMENT: &str =
     "CREATE SEQUENCE fee_id_seq; ALTER TABLE fee ALTER id SET DEFAULT nextval('fee_id_seq');
     ALTER SEQUENCE fee_id_seq OWNED BY fee.id;";
+/// Counts Reeve's triggers on the history table, and their functions.
+const HISTORY_TRIGGERS: &str = "SELECT (SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'reeve%') \
+    + (SELECT count(*) FROM pg_proc WHERE proname IN ('act_as_owner', 'share_grants'))";
 
 pub async fn work_as_before(external: &External) -> Result<()> {
     let team = Team(&external.provider);
@@ -45,11 +48,20 @@ pub async fn work_as_before(external: &External) -> Result<()> {
     app.expect("tenant migrate clinic", 0, &[])?;
 
     team.run("analyst", DATABASE, "CREATE VIEW scratch.charts AS TABLE chart").await?;
-    team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id serial)").await?;
+    team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id int)").await?;
+    app.expect("tenant seal clinic --dry-run", 4, &["guest owns table scratch.unreadable"])?;
     // Only a superuser could give a restored database this grant.
     administer("REVOKE SELECT ON pg_authid FROM bouncer").await?;
-    for command in ["backup create clinic", "restore clinic --backup latest --confirm clinic"] {
-        app.expect(command, 0, &[])?;
+    for (command, status, printed) in [
+        ("backup create clinic", 0, &[][..]),
+        (
+            "restore clinic --backup latest --confirm clinic",
+            8,
+            &["scratch.unreadable", "--accept-row-differences"][..],
+        ),
+        ("restore clinic --backup latest --confirm clinic --accept-row-differences", 0, &[][..]),
+    ] {
+        app.expect(command, status, printed)?;
         team.expect("analyst", DATABASE, "SELECT count(*) FROM scratch.charts", "1")
             .await
             .context(command)?;
@@ -57,8 +69,14 @@ pub async fn work_as_before(external: &External) -> Result<()> {
         expect_names(&app, "clinic", "An").await.context(command)?;
     }
 
+    ensure!(administer(HISTORY_TRIGGERS).await? == "4", "the restored database lacks a trigger");
+    app.expect("restore clinic --backup latest --as clinic-copy --accept-row-differences", 0, &[])?;
+    let copied = external.provider.sql(&external.id("clinic-copy")?, HISTORY_TRIGGERS).await?;
+    ensure!(copied == "0", "a copy has the trigger for Prisma");
+
     administer("GRANT SELECT ON pg_authid TO bouncer").await?;
     app.expect("tenant seal clinic --force", 0, &["1 sealed"])?;
+    ensure!(administer(HISTORY_TRIGGERS).await? == "0", "a sealed database has a trigger");
     team.expect("bouncer", DATABASE, "SELECT count(*) > 0 FROM pg_authid", "true").await?;
     is_refused(&team.login("feed", DATABASE), NO_CONNECT).await
 }

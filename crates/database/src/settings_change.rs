@@ -8,25 +8,9 @@ use reeve_domain::tenant::database_settings::DatabaseSettings;
 
 use crate::adoption;
 use crate::error::Error;
-use crate::identifiers::{Ident, RoleSuffix, literal};
 use crate::provision::{self, database_settings};
 use crate::server::{Server, Statement, adopted};
 use crate::tenant::TenantSpec;
-
-/// Replaces the lines of some settings in the comment that lists them for the isolation check; see
-/// `provision::database_settings`. The other lines stay, so a setting that was made by hand is still a finding. A `DO`
-/// block takes no parameters, so it reads the role, the database and the names from the transaction's settings.
-const UPDATE_LIST: &str = "DO $reeve$ DECLARE \
-        ddl text := current_setting('reeve.role'); \
-        names text[] := string_to_array(current_setting('reeve.settings'), ','); \
-    BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', ddl, (SELECT string_agg(line, chr(10)) FROM ( \
-        SELECT line FROM string_to_table(shobj_description(to_regrole(ddl)::oid, 'pg_authid'), chr(10)) AS line \
-        WHERE lower(split_part(line, '=', 1)) <> ALL (names) \
-        UNION ALL SELECT line \
-        FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS line \
-        WHERE d.datname = current_setting('reeve.database') AND s.setrole = 0 \
-        AND lower(split_part(line, '=', 1)) = ANY (names)) AS lines)); \
-    END $reeve$";
 
 /// Makes all of the changes, or none.
 pub async fn apply(server: &Server, tenant: &TenantId, changes: &DatabaseSettings) -> Result<(), Error> {
@@ -71,14 +55,7 @@ async fn write(server: &Server, tenant: &TenantId, changes: &DatabaseSettings) -
     let mut statements: Vec<Statement> =
         changes.iter().map(|(name, value)| database_settings::change(&database, name, value)).collect();
     let names: Vec<&str> = changes.keys().map(String::as_str).collect();
-    statements.push(format!(
-        "SELECT set_config('reeve.role', {}, true), set_config('reeve.database', {}, true), \
-            set_config('reeve.settings', {}, true)",
-        literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()),
-        literal(&database),
-        literal(&names.join(","))
-    ));
-    statements.push(UPDATE_LIST.to_owned());
+    statements.extend(database_settings::update_list(tenant, &database, &names));
     statements.extend(adoption::record_settings(server, tenant, changes).await?);
     server.execute_ending_blockers("postgres", &statements).await
 }

@@ -29,11 +29,8 @@ use crate::{mutant, roles};
 
 /// The profile of a tenant's database. The server may be a standby, or a scratch server.
 pub async fn read(server: &Server, tenant: &TenantId, database: &str) -> Result<Profile, Error> {
-    let mut profile = read_own(server, tenant, database).await?;
-    let mut inherited = values::read(server, database).await?;
-    inherited.retain(|name, _| profile.own(name).is_none());
-    profile.inherited = inherited;
-    Ok(profile)
+    let profile = read_own(server, tenant, database).await?;
+    Ok(profile.with_inherited(values::read(server, database).await?))
 }
 
 /// Like [`read`], without the values that the database gets from its server.
@@ -164,7 +161,8 @@ pub async fn apply(
 }
 
 /// Sets each of these values on the database, unless its sessions get that value anyway or it has one of its own. A
-/// database thus goes on following its group where it can. Returns what was set.
+/// database thus goes on following its group where it can. If it has half of a `datestyle`, the inherited value gives the
+/// other half. Returns what was set.
 pub async fn keep_values(
     server: &Server,
     tenant: &TenantId,
@@ -176,11 +174,14 @@ pub async fn keep_values(
     }
     roles::admit_dump(server, database).await?;
     let (here, current) = (values::read(server, database).await?, catalog::read(server, database).await?);
-    let differing = inherited.iter().filter(|(name, value)| {
-        current.own(name).is_none()
-            && here.get(*name).is_some_and(|here| !meaning::is_same(name, here, value))
-    });
-    let wanted: Vec<Setting> = differing.map(|(name, value)| Setting::of_database(name, value)).collect();
+    let mut wanted = Vec::new();
+    for (name, value) in inherited {
+        let value = meaning::effective(name, current.own(name), value);
+        if !current.decides(name) && here.get(name).is_some_and(|here| !meaning::is_same(name, here, &value))
+        {
+            wanted.push(Setting::of_database(name, &value));
+        }
+    }
     let taken = settings::sort(server, false, &wanted).await?.taken;
     if taken.is_empty() {
         return Ok(DatabaseSettings::new());
@@ -188,7 +189,7 @@ pub async fn keep_values(
     let mut statements: Vec<String> = taken.iter().map(|one| settings::set(database, one)).collect();
     if database == server.database(tenant) {
         let names: Vec<&str> = taken.iter().map(|one| one.name.as_str()).collect();
-        statements.extend(database_settings::append_to_list(tenant, database, &names));
+        statements.extend(database_settings::update_list(tenant, database, &names));
     }
     server.execute_ending_blockers("postgres", &statements).await?;
     Ok(taken.into_iter().map(|one| (one.name, one.value)).collect())

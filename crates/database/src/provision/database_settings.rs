@@ -11,6 +11,7 @@
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{DatabaseSettings, check};
+use reeve_domain::tenant::profile::meaning;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
@@ -35,14 +36,19 @@ const CURRENT: &str = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos
 const LISTED: &str = "SELECT lower(split_part(line, '=', 1)), substr(line, strpos(line, '=') + 1) \
     FROM pg_roles r, string_to_table(shobj_description(r.oid, 'pg_authid'), chr(10)) AS line \
     WHERE r.rolname = $1 || '_ddl' AND strpos(line, '=') > 0";
-/// Appends lines to the comment on a role. A `DO` block takes no parameters, so it reads them from the transaction's
-/// settings: the role, the database, and the names of the database's settings to append.
-const APPEND_TO_LIST: &str = "DO $reeve$ BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', current_setting('reeve.role'), \
-    concat_ws(chr(10), shobj_description(to_regrole(current_setting('reeve.role'))::oid, 'pg_authid'), ( \
-        SELECT string_agg(line, chr(10)) \
+/// Replaces the lines of some settings in the comment that lists them for the isolation check.
+/// The other lines stay, so a setting that was made by hand is still a finding. A `DO`
+/// block takes no parameters, so it reads the role, the database and the names from the transaction's settings.
+const UPDATE_LIST: &str = "DO $reeve$ DECLARE \
+        ddl text := current_setting('reeve.role'); \
+        names text[] := string_to_array(current_setting('reeve.settings'), ','); \
+    BEGIN EXECUTE format('COMMENT ON ROLE %I IS %L', ddl, (SELECT string_agg(line, chr(10)) FROM ( \
+        SELECT line FROM string_to_table(shobj_description(to_regrole(ddl)::oid, 'pg_authid'), chr(10)) AS line \
+        WHERE lower(split_part(line, '=', 1)) <> ALL (names) \
+        UNION ALL SELECT line \
         FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS line \
         WHERE d.datname = current_setting('reeve.database') AND s.setrole = 0 \
-        AND lower(split_part(line, '=', 1)) = ANY (string_to_array(current_setting('reeve.settings'), ','))))); \
+        AND lower(split_part(line, '=', 1)) = ANY (names)) AS lines)); \
     END $reeve$";
 
 /// Applies the settings to the tenant's own database, or to a side database (see `backup::side`). Open sessions keep
@@ -57,7 +63,12 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
         return Ok(());
     }
     for (name, value) in listed(server, &tenant.id).await? {
-        if name != SHARED_LARGE_OBJECTS && check(&name, &value).is_err() && !server.is_adopted(&tenant.id) {
+        if settings.get(&name).is_some_and(|half| meaning::completes(&name, &value, half)) {
+            settings.insert(name, value);
+        } else if name != SHARED_LARGE_OBJECTS
+            && check(&name, &value).is_err()
+            && !server.is_adopted(&tenant.id)
+        {
             settings.entry(name).or_insert(value);
         }
     }
@@ -98,7 +109,9 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
     if !tenant.database_settings.is_empty() {
         let found = read(server, CURRENT, &database).await?;
         let is_set = |(name, value): (&String, &String)| {
-            found.get(name).is_some_and(|found| is_adopted || found == value)
+            found
+                .get(name)
+                .is_some_and(|found| is_adopted || found == value || meaning::completes(name, found, value))
         };
         if !tenant.database_settings.iter().all(is_set) {
             return add(server, tenant, &database).await;
@@ -230,13 +243,13 @@ async fn add_missing(
         }
     }
     if !unlisted.is_empty() {
-        statements.extend(append_to_list(tenant, database, &unlisted));
+        statements.extend(update_list(tenant, database, &unlisted));
     }
     Ok(statements)
 }
 
-/// The statements that add these settings of the database to the list.
-pub(crate) fn append_to_list(tenant: &TenantId, database: &str, names: &[&str]) -> [Statement; 2] {
+/// The statements that give the list the database's present values of these settings.
+pub(crate) fn update_list(tenant: &TenantId, database: &str, names: &[&str]) -> [Statement; 2] {
     let arguments = format!(
         "SELECT set_config('reeve.role', {}, true), set_config('reeve.database', {}, true), \
             set_config('reeve.settings', {}, true)",
@@ -244,7 +257,7 @@ pub(crate) fn append_to_list(tenant: &TenantId, database: &str, names: &[&str]) 
         literal(database),
         literal(&names.join(","))
     );
-    [arguments, APPEND_TO_LIST.to_owned()]
+    [arguments, UPDATE_LIST.to_owned()]
 }
 
 fn set(database: &str, name: &str, value: &str) -> Statement {

@@ -9,6 +9,7 @@ use crate::fixture::{ADMIN, Postgres, Tenant, run};
 
 as_both_accounts!(
     a_value_is_set_only_where_the_server_differs,
+    half_of_a_date_style_keeps_its_other_half,
     what_a_server_cannot_take_is_named_and_left_out
 );
 
@@ -72,6 +73,33 @@ async fn a_value_is_set_only_where_the_server_differs(postgres: &Postgres) {
     database_settings::catch_up(server, &tenant.spec).await.unwrap();
     let now = profile::read_catalog(server, &id, id.as_str()).await.unwrap();
     assert_eq!(own(&now), ["TimeZone=Asia/Tokyo", "lock_timeout=9s", "work_mem=5MB"]);
+}
+
+async fn half_of_a_date_style_keeps_its_other_half(postgres: &Postgres) {
+    let server = &postgres.server;
+    for (half, here, whole) in [("ISO", "ISO, MDY", "ISO, DMY"), ("ymd", "ISO, YMD", "SQL, YMD")] {
+        let mut tenant = postgres.tenant().await;
+        let id = tenant.spec.id.clone();
+        tenant.spec.database_settings.insert("datestyle".to_owned(), half.to_owned());
+        database_settings::catch_up(server, &tenant.spec).await.unwrap();
+        roles::admit_dump(server, id.as_str()).await.unwrap();
+        let mut read = profile::read(server, &id, id.as_str()).await.unwrap();
+        assert_eq!(read.inherited["datestyle"], here);
+        let (side, applied) = load(postgres, &tenant, &read).await;
+        assert_eq!(applied.found.own("datestyle"), Some(half), "the servers agree");
+
+        // The profile becomes one from another server.
+        read.inherited.insert("datestyle".to_owned(), "SQL, DMY".to_owned());
+        let applied = profile::apply(server, &id, &side, &read).await.unwrap();
+        assert_eq!(applied.found.changes_to(&tenant.spec.database_settings)["datestyle"], whole);
+
+        // The registry may still have the half.
+        profile::keep_values(server, &id, id.as_str(), &read.inherited).await.unwrap();
+        tenant.spec.database_settings.insert("jit".to_owned(), "off".to_owned());
+        database_settings::catch_up(server, &tenant.spec).await.unwrap();
+        let now = profile::read_catalog(server, &id, id.as_str()).await.unwrap();
+        assert_eq!([now.own("datestyle"), now.own("jit")], [Some(whole), Some("off")]);
+    }
 }
 
 async fn what_a_server_cannot_take_is_named_and_left_out(postgres: &Postgres) {

@@ -38,8 +38,9 @@ pub(crate) fn changes_for(
     let own = [own, channel.map(|options| &options.database_settings)];
     let changed = COMPARED.into_iter().filter_map(|(name, default)| {
         let (old, new) = (value(state, from, name, default)?, value(state, to, name, default)?);
-        let is_kept = meaning::is_same(name, old, new)
-            || own.iter().flatten().any(|settings| settings.contains_key(name));
+        let own = own.iter().flatten().find_map(|settings| settings.get(name)).map(String::as_str);
+        let is_kept =
+            meaning::is_same(name, &meaning::effective(name, own, old), &meaning::effective(name, own, new));
         (!is_kept).then(|| format!("{name} from '{old}' to '{new}'"))
     });
     let changed: Vec<String> = changed.collect();

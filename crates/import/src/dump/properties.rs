@@ -75,6 +75,11 @@ impl Properties {
                 value => found.settings.insert(name.to_ascii_lowercase(), value.to_owned()),
             };
         }
+        for ServerSetting { name, value, .. } in &dump.settings {
+            if found.settings.get(name).is_some_and(|own| !meaning::is_whole(name, own)) {
+                found.profile.inherited.insert(name.clone(), value.clone());
+            }
+        }
         found.lost_settings = found.role_settings.iter().filter_map(|one| found.lost(one)).collect();
         let zone = found.settings.get("timezone");
         found.is_time_zone_unknown =

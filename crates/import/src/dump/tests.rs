@@ -335,6 +335,13 @@ fn a_servers_setting_is_kept() {
         format!("{:?}", found.profile.inherited),
         r#"{"bytea_output": "hex", "lc_monetary": "ja_JP.UTF-8"}"#
     );
+
+    let half = Properties::of(&dump, None, &[("DateStyle".to_owned(), "SQL".to_owned())]);
+    assert_eq!(half.profile.inherited["datestyle"], "ISO, DMY");
+    let of_dump =
+        open("ALTER DATABASE a SET datestyle TO 'ISO'; CREATE TABLE t ();".to_owned(), None).unwrap();
+    let half = Properties::of(&Dump { settings: settings.to_vec(), ..of_dump }, None, &[]);
+    assert_eq!([&half.settings["datestyle"], &half.profile.inherited["datestyle"]], ["ISO", "ISO, DMY"]);
 }
 
 #[test]

@@ -35,6 +35,49 @@ pub fn is_same(name: &str, one: &str, other: &str) -> bool {
     one == other || normalized(name, one) == normalized(name, other)
 }
 
+/// Whether the value means the same on every server. A `datestyle` may name only the format or only the order of dates,
+/// and then takes the other half from the server.
+pub fn is_whole(name: &str, value: &str) -> bool {
+    !name.eq_ignore_ascii_case("datestyle") || matches!(date_style(value), (Some(_), Some(_)))
+}
+
+/// What sessions get on a server with the value `of_server`, if their database has the value `own`.
+pub fn effective(name: &str, own: Option<&str>, of_server: &str) -> String {
+    if !name.eq_ignore_ascii_case("datestyle") {
+        return own.unwrap_or(of_server).to_owned();
+    }
+    let (own, of_server) = (date_style(own.unwrap_or_default()), date_style(of_server));
+    format!("{}, {}", own.0.or(of_server.0).unwrap_or("ISO"), own.1.or(of_server.1).unwrap_or("MDY"))
+}
+
+/// Whether `value` is `half` with the other half added, as it is after a move to a server that has another.
+pub fn completes(name: &str, value: &str, half: &str) -> bool {
+    !is_whole(name, half)
+        && is_whole(name, value)
+        && effective(name, Some(half), value) == effective(name, None, value)
+}
+
+/// The format and the order that a `datestyle` names, by the rules of PostgreSQL's `check_datestyle`.
+fn date_style(value: &str) -> (Option<&'static str>, Option<&'static str>) {
+    let (mut format, mut order, mut implied_order) = (None, None, None);
+    for word in value.to_ascii_lowercase().split(',') {
+        match word.trim().trim_matches('"') {
+            "iso" => format = Some("ISO"),
+            "sql" => format = Some("SQL"),
+            "german" => (format, implied_order) = (Some("German"), Some("DMY")),
+            "ymd" => order = Some("YMD"),
+            "dmy" => order = Some("DMY"),
+            "mdy" | "us" => order = Some("MDY"),
+            "default" => implied_order = None,
+            word if word.starts_with("postgres") => format = Some("Postgres"),
+            word if word.starts_with("euro") => order = Some("DMY"),
+            word if word.starts_with("noneuro") => order = Some("MDY"),
+            _ => {}
+        }
+    }
+    (format, order.or(implied_order))
+}
+
 fn normalized(name: &str, value: &str) -> String {
     if name == "search_path" {
         return value.replace(", ", ",");

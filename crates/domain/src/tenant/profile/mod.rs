@@ -34,7 +34,7 @@ pub struct Profile {
     pub comment: Option<String>,
     pub connection_limit: i32,
     pub settings: Vec<Setting>,
-    /// The values of the [`meaning::COMPARED`] settings that sessions get from the server.
+    /// The values of the [`meaning::COMPARED`] settings that sessions get from the server, wholly or in part.
     #[serde(default)]
     pub inherited: DatabaseSettings,
     /// The database was adopted, so its settings take precedence over the registry's.
@@ -82,6 +82,11 @@ impl Profile {
         self.own_settings().find(|one| one.name.eq_ignore_ascii_case(name)).map(|one| one.value.as_str())
     }
 
+    /// Whether the database's own value of a setting leaves nothing to the server.
+    pub fn decides(&self, name: &str) -> bool {
+        self.own(name).is_some_and(|value| meaning::is_whole(name, value))
+    }
+
     /// The format of `money` values in a dump of the database.
     pub fn money_format(&self) -> Option<&str> {
         self.own(MONEY).or(self.inherited.get(MONEY).map(String::as_str))
@@ -90,16 +95,21 @@ impl Profile {
     /// Adds the settings that the registry has for the tenant and its channel, which may be newer than the profile.
     pub fn with_registered(mut self, registered: &DatabaseSettings) -> Profile {
         for (name, value) in registered {
-            if !self.is_adopted || self.own(name).is_none() {
+            let stays =
+                self.own(name).is_some_and(|own| self.is_adopted || meaning::completes(name, own, value));
+            if !stays {
                 self.settings.retain(|one| one.role.is_some() || !one.name.eq_ignore_ascii_case(name));
                 self.settings.push(Setting::of_database(name, value));
             }
         }
-        let settings = &self.settings;
-        let is_set =
-            |name: &str| settings.iter().any(|one| one.role.is_none() && one.name.eq_ignore_ascii_case(name));
-        self.inherited.retain(|name, _| !is_set(name));
-        self
+        let inherited = std::mem::take(&mut self.inherited);
+        self.with_inherited(inherited)
+    }
+
+    /// Inherits those of the values that the database does not decide itself.
+    pub fn with_inherited(self, mut inherited: DatabaseSettings) -> Profile {
+        inherited.retain(|name, _| !self.decides(name));
+        Profile { inherited, ..self }
     }
 
     /// Replaces a setting that an operator has changed or removed since the profile was read. `registered` has the
@@ -108,6 +118,8 @@ impl Profile {
         self.settings.retain(|one| one.role.is_some() || !one.name.eq_ignore_ascii_case(name));
         if let Some(value) = registered.get(name) {
             self.settings.push(Setting::of_database(name, value));
+        }
+        if self.decides(name) {
             self.inherited.remove(name);
         } else if let Some(value) = of_server.get(name) {
             self.inherited.insert(name.to_owned(), value.clone());

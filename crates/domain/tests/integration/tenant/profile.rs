@@ -11,7 +11,7 @@ use reeve_domain::machine::operation::{Goal, Outcome, Status, StepResult};
 use reeve_domain::relocation::consequences;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
-use reeve_domain::tenant::profile::{self, Profile, Setting, arrival, route};
+use reeve_domain::tenant::profile::{self, Profile, Setting, arrival, meaning, route};
 use reeve_domain::{Command, OperationId, Revision};
 
 use crate::backup::fixture::tenant;
@@ -140,4 +140,31 @@ fn a_setting_that_was_changed_or_removed_since_is_not_taken_from_the_backup() {
     }
     assert_eq!(["timezone", "jit", "work_mem"].map(|one| profile.own(one)), [None, Some("on"), Some("old")]);
     assert_eq!(profile.inherited, of_server);
+}
+
+#[test]
+fn half_of_a_date_style_takes_the_other_half_from_the_source() {
+    for (own, of_server, expected) in [
+        ("ISO", "SQL, DMY", "ISO, DMY"),
+        ("ymd", "SQL, DMY", "SQL, YMD"),
+        ("european", "Postgres, MDY", "Postgres, DMY"),
+        ("NonEuropean", "german", "German, MDY"),
+        ("German", "SQL, YMD", "German, DMY"),
+        ("German, default", "SQL, YMD", "German, YMD"),
+        ("us", "dmy", "ISO, MDY"),
+    ] {
+        assert_eq!(meaning::effective("datestyle", Some(own), of_server), expected, "{own}");
+    }
+    let (half, inherited) = (settings(&[("datestyle", "ISO")]), settings(&[("datestyle", "SQL, DMY")]));
+    let source = Profile::default().with_inherited(inherited.clone()).with_registered(&half);
+    assert_eq!((source.own("datestyle"), &source.inherited), (Some("ISO"), &inherited));
+
+    // The half does not replace a value that completes it, unless an operator has set it since.
+    let mut moved =
+        Profile { settings: vec![Setting::of_database("DateStyle", "ISO, YMD")], ..Profile::default() };
+    assert_eq!(moved.clone().with_registered(&half).own("datestyle"), Some("ISO, YMD"));
+    let other = settings(&[("datestyle", "SQL")]);
+    assert_eq!(moved.clone().with_registered(&other).own("datestyle"), Some("SQL"));
+    moved.update("datestyle", &half, &inherited);
+    assert_eq!(moved, source);
 }

@@ -108,7 +108,7 @@ impl LiveRunner<'_> {
                 result => return result,
             }
         }
-        self.reset().await?;
+        self.reset_for(change).await?;
         self.protect_values_ahead(change).await?;
         let checkpoint = Checkpoint::new(change.version, change.down.is_some(), &change.file().path);
         let protect =
@@ -122,6 +122,7 @@ impl LiveRunner<'_> {
     pub async fn apply_if_possible(&mut self, change: &Change<'_>) -> Result<Option<Error>, Error> {
         match self.apply(change).await {
             Err(error) if change.script().in_transaction && UNDEFINED.contains(&error.code()) => {
+                self.reset().await?;
                 Ok(Some(error))
             }
             result => result.map(|()| None),
@@ -137,7 +138,7 @@ impl LiveRunner<'_> {
     /// again from the first unit.
     pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
         let units = change.script().units();
-        self.reset().await?;
+        self.reset_for(change).await?;
         // An operator may have removed the entry, with the tool.
         let withdrawn = self.channel.withdraw(checkpoint.version, checkpoint.down);
         self.record_start(change, withdrawn).await?;
@@ -182,7 +183,7 @@ impl LiveRunner<'_> {
 
     async fn apply_atomically(&mut self, change: &Change<'_>) -> Result<(), Error> {
         loop {
-            self.reset().await?;
+            self.reset_for(change).await?;
             let began = Instant::now();
             self.execute("BEGIN").await?;
             let mut result = self.run_whole(change).await;
@@ -196,6 +197,11 @@ impl LiveRunner<'_> {
         }
         self.locks.succeeded();
         self.reset().await
+    }
+
+    async fn reset_for(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        self.reset().await?;
+        self.runner.use_tenants_strings(change.file(), &change.script().statements).await
     }
 
     /// Runs all of a file in the open transaction.

@@ -19,6 +19,7 @@ pub mod privileges;
 pub mod records;
 mod row_security;
 pub mod runner;
+mod strings;
 pub mod templates;
 pub mod tool_lock;
 

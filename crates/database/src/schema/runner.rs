@@ -105,6 +105,7 @@ impl<'a> Runner<'a> {
         ledger_rows: String,
     ) -> Result<(), Error> {
         let began = Instant::now();
+        self.use_tenants_strings(&migration.file, &migration.up.statements).await?;
         (self.in_transaction, self.has_savepoint) = (migration.up.in_transaction, false);
         let mut start = match self.in_transaction {
             true => "BEGIN".to_owned(),

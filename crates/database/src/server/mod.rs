@@ -366,10 +366,13 @@ impl Server {
         let settings = self.with_optional(SessionSettings::migration(self.connector().major));
         // A notice may hold row data, and sqlx would write it to the agent's log.
         let settings = settings.with([("client_min_messages", "error")]);
+        // Reeve's own statements need this value. A file gets the tenant's; see `schema::strings`.
+        let settings = settings.with([("standard_conforming_strings", "on")]);
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), self.database(tenant));
         let options = self.connector().options(settings, role.as_str(), database.as_str());
         let options = options.password(password).application_name("reeve-migrate");
         let time = Box::pin(self.time_settings(&options)).await?;
+        let options = options.options([("reeve.standard_strings", &time.standard_strings)]);
         let mut session = connect(&time.added_to(options)).await.map_err(Error::of_login)?;
         self.check_session(&mut session, database.as_str()).await?;
         Ok(session)

@@ -125,7 +125,11 @@ impl SessionSettings {
     /// For a tenant's migrations, whose SQL must behave as it does in the application's sessions.
     pub fn migration(major: u32) -> SessionSettings {
         // With `row_security` off, a statement fails instead of missing the rows that a policy hides.
-        SessionSettings::common(major).with([("synchronous_commit", "on"), ("row_security", "off")])
+        SessionSettings::common(major)
+            .with([("synchronous_commit", "on"), ("row_security", "off")])
+            .without("standard_conforming_strings")
+            .without("array_nulls")
+            .without("transform_null_equals")
     }
 
     fn common(major: u32) -> SessionSettings {

@@ -31,7 +31,7 @@ const SOURCES: &str = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_st
         SELECT concat_ws(' ', s.setdatabase = 0, s.setrole = 0, one) FROM pg_db_role_setting s, unnest(s.setconfig) AS one \
         WHERE s.setdatabase = ANY (ARRAY[0, (SELECT oid FROM pg_database WHERE datname = $1::name)]) \
         AND s.setrole = ANY (ARRAY[0, (SELECT oid FROM pg_roles WHERE rolname = $2::name)]) \
-        AND lower(split_part(one, '=', 1)) IN ('timezone', 'datestyle') ORDER BY 1)), \
+        AND lower(split_part(one, '=', 1)) IN ('timezone', 'datestyle', 'standard_conforming_strings') ORDER BY 1)), \
     extract(epoch FROM pg_conf_load_time())::float8, extract(epoch FROM clock_timestamp())::float8";
 /// This limit matters only if the server's clock is set back, which could hide a reload.
 const CACHED_SECONDS: f64 = 60.0;
@@ -72,6 +72,8 @@ async fn sources(server: &Server, options: &PgConnectOptions) -> Result<(String,
 pub struct TimeSettings {
     zone: String,
     date_style: String,
+    /// Its `standard_conforming_strings`, which a migration's session overrides too.
+    pub(super) standard_strings: String,
 }
 
 /// Like [`connect`], with the login's own time zone and date style.
@@ -98,8 +100,10 @@ impl TimeSettings {
         let mut session = started.map_err(login_error)?;
         // The values are known, so a failure to end the session does not matter.
         let _ = timeout(END_TIMEOUT, session.end()).await;
+        let standard_strings =
+            session.reported.remove("standard_conforming_strings").unwrap_or_else(|| "on".to_owned());
         match session.reported.remove("TimeZone").zip(session.reported.remove("DateStyle")) {
-            Some((zone, date_style)) => Ok(TimeSettings { zone, date_style }),
+            Some((zone, date_style)) => Ok(TimeSettings { zone, date_style, standard_strings }),
             None => Err(sqlx::Error::Protocol("the server reports no time zone or date style".to_owned())),
         }
     }
@@ -108,7 +112,7 @@ impl TimeSettings {
     /// text of its own.
     pub(crate) fn with_iso_output(self) -> TimeSettings {
         let order = self.date_style.rsplit(' ').next().unwrap_or_default();
-        TimeSettings { date_style: format!("ISO, {order}"), zone: self.zone }
+        TimeSettings { date_style: format!("ISO, {order}"), ..self }
     }
 
     /// The options for one login with these values. They are the session's defaults, so they survive `RESET ALL`. Do

@@ -50,7 +50,27 @@ async fn an_optional_setting_is_sent_only_to_a_server_that_accepts_it() {
     proxy.abort();
 }
 
-as_both_accounts!(migrations_and_loads_run_in_the_tenants_time_zone);
+as_both_accounts!(migrations_and_loads_run_in_the_tenants_time_zone, a_file_stores_what_it_would_under_psql);
+
+async fn a_file_stores_what_it_would_under_psql(postgres: &Postgres) {
+    let (plain, legacy) = (postgres.tenant().await, postgres.tenant().await);
+    for setting in ["standard_conforming_strings = off", "array_nulls = off", "transform_null_equals = on"] {
+        postgres.as_operator(&format!("ALTER DATABASE {} SET {setting}", legacy.database())).await;
+    }
+    let sql = r"CREATE TABLE t AS
+        SELECT length('a\tb') AS n, ('{NULL}'::text[])[1] IS NULL AS a, (1 = NULL) IS NULL AS b";
+    for (tenant, expected) in [(&plain, "4 t t"), (&legacy, "3 f f")] {
+        postgres.migrate(tenant, "V001__values", sql).await.unwrap();
+        let mut session = postgres.application(tenant).await;
+        assert_eq!(run(&mut session, "SELECT concat_ws(' ', n, a, b) FROM t").await.unwrap(), [expected]);
+    }
+    for ambiguous in [r"SELECT 'a\'; SELECT 'b'", r"RESET ALL; SELECT 'a\tb'"] {
+        let error = postgres.migrate(&legacy, "V002__ambiguous", ambiguous).await.unwrap_err();
+        assert_eq!(error.code(), "22P06", "{error}");
+    }
+    let explicit = r"SELECT E'a\''; SET standard_conforming_strings = on; SELECT 'a\'";
+    postgres.migrate(&legacy, "V002__explicit", explicit).await.unwrap();
+}
 
 async fn migrations_and_loads_run_in_the_tenants_time_zone(postgres: &Postgres) {
     let mut tenant = postgres.tenant().await;

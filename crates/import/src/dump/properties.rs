@@ -26,6 +26,8 @@ pub struct Properties {
     pub warnings: Vec<String>,
     /// The source's sessions may have had another time zone than the tenant gets, and the user has chosen none.
     pub is_time_zone_unknown: bool,
+    /// Names the zones, if the reason is that they differ.
+    pub time_zone_conflict: Option<String>,
     /// The settings that change what SQL means for single roles, and that the tenant does not get.
     pub lost_settings: Vec<String>,
     /// The settings other than the time zone that change what SQL means, and that the dump sets for single roles.
@@ -82,8 +84,13 @@ impl Properties {
         }
         found.lost_settings = found.role_settings.iter().filter_map(|one| found.lost(one)).collect();
         let zone = found.settings.get("timezone");
-        found.is_time_zone_unknown =
-            !is_zone_given && zone.is_none_or(|zone| found.role_zones.iter().any(|own| own != zone));
+        let of_importer = dump.time_zone.iter().filter(|(_, is_of_role)| *is_of_role).map(|(own, _)| own);
+        let mut of_roles = found.role_zones.iter().chain(of_importer);
+        found.time_zone_conflict = zone.filter(|_| !is_zone_given).and_then(|zone| {
+            let own = of_roles.find(|own| !meaning::is_same("timezone", own, zone))?;
+            Some(format!("a role has {own}, but the tenant would get {zone}").replace(char::is_control, "?"))
+        });
+        found.is_time_zone_unknown = !is_zone_given && (zone.is_none() || found.time_zone_conflict.is_some());
         if database.is_none() && settings.is_empty() {
             found.warn(
                 "the dump does not record its database's settings, such as search_path and timezone; make it with \

@@ -294,6 +294,10 @@ fn the_time_zone_is_unknown_unless_the_user_or_the_dump_gives_one_for_every_role
         let given = Vec::from_iter(given.map(|zone| ("TimeZone".to_owned(), zone.to_owned())));
         assert_eq!(Properties::of(&dump, None, &given).is_time_zone_unknown, expected, "{sql} {given:?}");
     }
+    let dump = open(format!("{of_database} CREATE TABLE t ();"), None).unwrap();
+    let found = Properties::of(&Dump { time_zone: Some(("Asia/Tokyo".to_owned(), true)), ..dump }, None, &[]);
+    assert!(found.is_time_zone_unknown);
+    assert_eq!(found.time_zone_conflict.unwrap(), "a role has Asia/Tokyo, but the tenant would get UTC");
 }
 
 #[test]

@@ -276,7 +276,8 @@ impl Import {
             }
         }
         if properties.is_time_zone_unknown {
-            self.check_time_zone(&dump.local_time_defaults(&history_table(channel)), session)?;
+            let tables = dump.local_time_defaults(&history_table(channel));
+            self.check_time_zone(&tables, properties.time_zone_conflict.as_deref(), session)?;
         }
         if !properties.lost_settings.is_empty() {
             let found = Kind::OtherSettings.because(format!(
@@ -308,12 +309,21 @@ impl Import {
     }
 
     /// `tables` are those whose defaults depend on the time zone.
-    fn check_time_zone(&self, tables: &[String], session: &Session) -> Result<(), Failure> {
+    fn check_time_zone(
+        &self,
+        tables: &[String],
+        conflict: Option<&str>,
+        session: &Session,
+    ) -> Result<(), Failure> {
         if tables.is_empty() {
             return Ok(());
         }
+        let why = match conflict {
+            Some(zones) => format!("the source's time zones conflict ({zones})"),
+            None => "the source's time zone is not known".to_owned(),
+        };
         let found = Kind::UnknownTimeZone.because(format!(
-            "the source's time zone is not known, and defaults in {} store the local time, so {} may date new rows \
+            "{why}, and defaults in {} store the local time, so {} may date new rows \
              differently",
             some_names(tables),
             self.create.slug

@@ -402,6 +402,30 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
 }
 
 #[tokio::test]
+async fn a_restore_names_the_objects_that_would_lose_their_owner() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    create(postgres, "clinic", "CREATE TABLE bed (); GRANT CREATE ON SCHEMA public TO app, helper").await;
+    let lookup = "CREATE FUNCTION public.get_auth(text) RETURNS text SECURITY DEFINER LANGUAGE sql \
+        AS 'SELECT passwd FROM pg_shadow WHERE usename = $1'; REVOKE ALL ON FUNCTION public.get_auth FROM PUBLIC";
+    as_role(postgres, "provider", "clinic", lookup).await.unwrap();
+    let server = &postgres.server;
+    let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
+    for role in ["app", "helper"] {
+        as_role(postgres, role, "clinic", &format!("CREATE VIEW public.of_{role} AS SELECT 1"))
+            .await
+            .unwrap();
+    }
+    let live = profile::read_own(server, tenant, "clinic").await.unwrap();
+    let obstacles = profile::obstacles(server, tenant, &live).await.unwrap();
+    let [of_app, of_provider] = obstacles.as_slice() else { panic!("{obstacles:?}") };
+    assert!(of_app.starts_with("app would no longer own view public.of_app; run GRANT"), "{of_app}");
+    let again = of_provider.split_once("run again: ").unwrap().1;
+    assert!(again.contains("OWNER TO provider") && again.ends_with("SECURITY DEFINER"), "{again}");
+    as_role(postgres, "provider", "clinic", again).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_operators_settings_override_an_adopted_databases_own_and_outlast_a_release() {
     let postgres = &Postgres::start(Account::Ordinary).await;
     postgres.as_operator(ROLES).await;

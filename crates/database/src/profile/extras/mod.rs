@@ -5,6 +5,7 @@
 //! can lose them.
 
 mod built_in;
+mod owners;
 mod publications;
 mod tablespaces;
 
@@ -15,6 +16,8 @@ use sqlx::Connection;
 use crate::error::Error;
 use crate::publications::{execute, list, quote_names};
 use crate::server::Server;
+
+const FILE_MISSING: &str = "58P01";
 
 pub(super) async fn read(server: &Server, tenant: &TenantId, database: &str) -> Result<Extras, Error> {
     let mut session = server.control(database).await?;
@@ -45,6 +48,7 @@ pub(super) async fn obstacles(
         let used: Vec<String> = tablespace.iter().chain(relation_tablespaces.values()).cloned().collect();
         obstacles.extend(tablespaces::obstacles(server, &used).await?);
         obstacles.extend(built_in::obstacle(server, built_in_privileges).await?);
+        obstacles.extend(owners::obstacles(server, tenant).await?);
     }
     Ok(obstacles)
 }
@@ -81,6 +85,11 @@ pub(super) async fn apply(
     }
     let _ = session.close().await;
     Ok(warnings)
+}
+
+/// Whether the live database is lost or damaged. That must not prevent its restore.
+fn is_damage(error: &Error) -> bool {
+    error.is_permanent() || error.code() == FILE_MISSING
 }
 
 fn origin(server: &Server, tenant: &TenantId) -> Origin {

@@ -5,6 +5,7 @@ use reeve_domain::consequence::some_names;
 use reeve_domain::tenant::profile::extras::{Publication, Publishable};
 use sqlx::{Connection, PgConnection};
 
+use super::is_damage;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, quoted, tenant_of};
 use crate::publications::{accept, can_create, create, execute, list, publishable, quote_names};
@@ -15,7 +16,6 @@ const IS_USABLE: &str = "SELECT pg_has_role(oid, 'USAGE') AND pg_has_role(oid, \
     CASE WHEN current_setting('server_version_num')::integer >= 160000 THEN 'SET' ELSE 'MEMBER' END) \
     FROM pg_roles WHERE rolname = $1";
 const GENERATED_COLUMNS_SINCE: u32 = 18;
-const FILE_MISSING: &str = "58P01";
 
 /// Who owns a publication in the new database.
 enum Owner {
@@ -117,7 +117,7 @@ async fn of_live(server: &Server, tenant: &TenantId) -> Result<Publishable, Erro
         Ok::<_, Error>(found)
     };
     match read.await {
-        Err(error) if error.is_permanent() || error.code() == FILE_MISSING => Ok(Publishable::default()),
+        Err(error) if is_damage(&error) => Ok(Publishable::default()),
         result => result,
     }
 }

@@ -55,11 +55,20 @@ pub async fn work_as_before(external: &External) -> Result<()> {
     for (command, status, printed) in [
         ("backup create clinic", 0, &[][..]),
         (
-            "restore clinic --backup latest --confirm clinic",
+            "restore clinic --backup latest --confirm clinic --dry-run",
+            0,
+            &["guest would no longer own table scratch.unreadable", "--allow-other-settings"][..],
+        ),
+        (
+            "restore clinic --backup latest --confirm clinic --allow-other-settings",
             8,
             &["scratch.unreadable", "--accept-row-differences"][..],
         ),
-        ("restore clinic --backup latest --confirm clinic --accept-row-differences", 0, &[][..]),
+        (
+            "restore clinic --backup latest --confirm clinic --allow-other-settings --accept-row-differences",
+            0,
+            &[][..],
+        ),
     ] {
         app.expect(command, status, printed)?;
         team.expect("analyst", DATABASE, "SELECT count(*) FROM scratch.charts", "1")

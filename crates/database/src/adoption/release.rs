@@ -157,6 +157,8 @@ async fn give_back(editor: &mut Editor<'_>, record: &Record, survey: &Survey) ->
     let listed = provision::database_settings::listed(editor.server, &renaming.tenant).await?;
     statements.extend(former_properties(record, survey, &listed));
     editor.run("the default privileges and the settings", &statements).await?;
+    let publications = crate::publications::hand_over(&mut editor.session, &ddl, renaming.owner()).await?;
+    editor.run("a publication", &publications).await?;
     editor.change_database(wanted).await?;
     // This removes the tenant's default privileges, and its grants on objects of extensions.
     let roles = tenant_roles::existing(editor.server, &renaming.tenant).await?;
@@ -236,7 +238,9 @@ async fn give_back_replaced(server: &Server, record: &Record) -> Result<Vec<Stri
             continue;
         }
         let alter = format!("ALTER DATABASE {}", quoted(&name));
-        server.in_one_transaction("postgres", &[format!("{alter} ALLOW_CONNECTIONS true")]).await?;
+        // A publication's new owner needs `CREATE` on the database.
+        let grant = format!("GRANT CREATE ON DATABASE {} TO {owner}", quoted(&name));
+        server.in_one_transaction("postgres", &[format!("{alter} ALLOW_CONNECTIONS true"), grant]).await?;
         let roles = tenant_roles::existing(server, tenant).await?;
         server.in_one_transaction(&name, &roles::disown(server, &roles, &owner)).await?;
         let closed = [format!("{alter} ALLOW_CONNECTIONS false"), format!("{alter} OWNER TO {owner}")];

@@ -145,6 +145,10 @@ pub(super) async fn take_pending(
     survey: &Survey,
     is_sealing: bool,
 ) -> Result<bool, Error> {
+    // Migrations can then alter the former owner's publications, and so can the former owner.
+    let (owner, heir) = (record.renaming.owner(), record.renaming.ddl());
+    let publications = crate::publications::hand_over(&mut editor.session, owner, &heir).await?;
+    editor.run("a publication", &publications).await?;
     let objects = editor.objects().await?;
     let is_new = |object: &&Object| match object.kind {
         Kind::Policy => object

@@ -1,7 +1,7 @@
-//! Reads and creates the publications that came with a tenant, by an adoption or an import.
+//! Reads and creates a tenant's publications: those of its owner role, and those that came with an adoption or an import.
 //!
-//! The comment on the tenant's group role lists them, one on each line after the first. A tenant cannot change that
-//! comment. The isolation check reports a publication that is not listed, and a copy of the tenant does not get it.
+//! The comment on the tenant's group role lists the latter, one on each line after the first. A tenant cannot change
+//! that comment. The isolation check reports any other publication, and a copy of the tenant does not get it.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::extras::{Publication, Publishable, PublishedTable};
@@ -21,6 +21,7 @@ const LIST: &str = include_str!("list.sql");
 const IS_TENANTS: &str = "(pubname !~ '^reeve_(cdc|move)_' AND (
     'publication ' || to_json(pubname::text)::text
         = ANY (string_to_array(shobj_description(to_regrole({tenant})::oid, 'pg_authid'), chr(10)))
+    OR pg_get_userbyid(pubowner)::text = {tenant} || '_ddl'
     OR pubowner NOT IN {our_roles} AND (NOT pg_has_role(pubowner, 'USAGE') OR EXISTS (
         SELECT FROM {adopted} a WHERE tenant = {tenant} AND NOT is_sealed AND pg_has_role(pubowner, former, 'MEMBER')))
 )) IS TRUE";
@@ -29,6 +30,11 @@ const EXTEND_LIST: &str = "SELECT format('COMMENT ON ROLE %I IS %L', $1, concat_
     FROM shobj_description(to_regrole($1)::oid, 'pg_authid') AS known, unnest($2::text[]) AS name, \
         concat('publication ', to_json(name)) AS line \
     WHERE line <> ALL (string_to_array(coalesce(known, ''), chr(10))) GROUP BY known";
+/// The statements that give the publications of the role `$1` to the role `$2`, as far as PostgreSQL lets an ordinary
+/// role own them.
+const HAND_OVER: &str = "SELECT format('ALTER PUBLICATION %I OWNER TO %I', pubname, $2::text) FROM pg_publication p \
+    WHERE pg_get_userbyid(pubowner)::text = $1 AND pg_has_role(pubowner, 'USAGE') AND pubname !~ '^reeve_(cdc|move)_' \
+        AND NOT puballtables AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid)";
 const PUBLISHABLE: &str = "SELECT json_build_object( \
     'schemas', ARRAY(SELECT oid::regnamespace::text FROM pg_namespace WHERE NOT starts_with(nspname, 'pg_')), \
     'tables', (SELECT coalesce(json_object_agg(c.oid::regclass::text, ARRAY( \
@@ -108,6 +114,15 @@ pub(crate) async fn accept_adopted(
     let mut names: Vec<String> = sqlx::query_scalar(server.fill(&query)).fetch_all(session).await?;
     names.retain(|name| !is_reserved(name));
     accept(server, tenant, &names).await
+}
+
+/// The statements that give one role's publications to another, which needs `CREATE` on the database.
+pub(crate) async fn hand_over(
+    session: &mut PgConnection,
+    from: &str,
+    to: &str,
+) -> Result<Vec<String>, Error> {
+    Ok(sqlx::query_scalar(HAND_OVER).bind(from).bind(to).fetch_all(session).await?)
 }
 
 /// Whether the account can create the publication.

@@ -234,10 +234,21 @@ async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() 
     assert!(can_connect(postgres, "feed", "clinic").await && !can_connect(postgres, "owner", "clinic").await);
     assert_eq!(in_clinic("feed", "SELECT count(*)::text FROM public.bed").await, ["0"]);
     let ddl = format!("{tenant}_ddl");
-    in_clinic(&ddl, "CREATE PUBLICATION stray").await;
+    in_clinic(
+        &ddl,
+        "ALTER PUBLICATION beds DROP TABLE public.cot; ALTER PUBLICATION later ADD TABLE public.cot",
+    )
+    .await;
+    in_clinic(&ddl, "CREATE PUBLICATION migrated FOR TABLE public.bed; CREATE PUBLICATION reeve_cdc_stray")
+        .await;
+    let kept = profile::read_own(server, tenant, "clinic").await.unwrap().extras.publications;
+    assert_eq!(
+        Vec::from_iter(kept.iter().map(|one| &*one.name)),
+        ["beds", "everything", "later", "migrated"]
+    );
     let found = crate::extras::reported(server, tenant, "clinic").await;
     assert!(found.len() == 1 && found[0].contains("stray"), "{found:?}");
-    in_clinic(&ddl, "DROP PUBLICATION stray").await;
+    in_clinic(&ddl, "DROP PUBLICATION reeve_cdc_stray").await;
     let _session = feed.control("clinic").await.unwrap();
     adoption::set_admission(server, tenant, false).await.unwrap();
     assert_eq!(adoption::end_old_sessions(server, &[tenant.to_string()], false).await.unwrap(), 1);
@@ -247,7 +258,10 @@ async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() 
     assert!(can_connect(postgres, "feed", "clinic").await);
     in_clinic("owner", "ALTER PUBLICATION beds SET TABLE public.cot").await;
     let owners = "SELECT concat(pubname, ' ', pubowner::regrole) FROM pg_publication ORDER BY 1";
-    assert_eq!(in_clinic("owner", owners).await, ["beds owner", "everything provider", "later owner"]);
+    assert_eq!(
+        in_clinic("owner", owners).await,
+        ["beds owner", "everything provider", "later owner", "migrated owner"]
+    );
 }
 
 #[tokio::test]

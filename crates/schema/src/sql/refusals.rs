@@ -23,7 +23,6 @@ const OBJECTS: &[(&[&str], &str)] = &[
     (&["tablespace"], SUPERUSER),
     (&["system"], SUPERUSER),
     (&["event", "trigger"], SUPERUSER),
-    (&["publication"], "remove it, or dump again with pg_dump --no-publications"),
     (&["subscription"], "remove it, or dump again with pg_dump --no-subscriptions"),
     (&["server"], SUPERUSER),
     (&["foreign", "data", "wrapper"], SUPERUSER),
@@ -63,6 +62,22 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
             &format!("{} {}", words.0[0].text, name.join(" ").trim_end_matches(" for")),
             advice,
         );
+    }
+    if let Some((name, rest)) = publication(words) {
+        let new_name = rest.after(&["rename", "to"]).and_then(KeywordMatcher::value).map(|(name, _)| name);
+        if is_reserved_publication(&name) || new_name.is_some_and(|name| is_reserved_publication(&name)) {
+            return refuse(
+                "names a publication of Reeve's streams or moves",
+                "choose another name, or dump again with pg_dump --no-publications",
+            );
+        }
+        if rest.has(&["all", "tables"]) || rest.has(&["tables", "in", "schema"]) {
+            return refuse(
+                "needs a superuser",
+                "list the tables with FOR TABLE, or remove it from the folder that you push; an adopted database \
+                 keeps its publications, and may have run another text of the file",
+            );
+        }
     }
     let schema = words.after(&["create", "schema"]).and_then(KeywordMatcher::value);
     if schema.is_some_and(|(name, _)| name == "_reeve") {
@@ -105,6 +120,16 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
     Ok(())
 }
 
+/// Whether the name is like that of a publication of Reeve's change streams and moves.
+fn is_reserved_publication(name: &str) -> bool {
+    ["reeve_cdc_", "reeve_move_"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The name in `CREATE`, `ALTER` or `DROP PUBLICATION`, and the words after it.
+fn publication(words: KeywordMatcher<'_>) -> Option<(String, KeywordMatcher<'_>)> {
+    words.after_any(&["create", "alter", "drop"])?.after(&["publication"])?.value()
+}
+
 /// The clause's name, and the advice for an unmapped role in that clause.
 fn describe(clause: Clause, role: &str) -> (&'static str, String) {
     let as_owner = format!("map it with {}", flag(role, "owner"));
@@ -142,7 +167,7 @@ pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
 fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])
-            && rest.after_any(&["event", "publication", "subscription", "server", "foreign"]).is_some()
+            && rest.after_any(&["event", "subscription", "server", "foreign"]).is_some()
     })
 }
 

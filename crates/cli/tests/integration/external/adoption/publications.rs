@@ -40,6 +40,7 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     app.expect("backup policy --every off", 0, &[])?;
     let flags = "--slug hue --domain hue.example --schema-version 1 --allow-region eu";
     app.expect(&format!("tenant adopt {DATABASE} {flags}"), 0, &["1 adopted"])?;
+    let kept = format!("{}_ddl|t|fast", external.id("hue")?);
     write(&app, "hue", "An").await?;
     app.expect("backup create hue", 0, &[])?;
     // The restored database lacks this table, so its entry is left out.
@@ -59,13 +60,13 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     app.expect(&format!("{restore} --drop-slots"), 0, &[])?;
     expect(provider, "postgres", SLOTS, "0").await?;
     expect(provider, DATABASE, PUBLISHED, TABLES).await?;
-    expect(provider, DATABASE, OF_THE_SERVER, "app|t|fast").await?;
+    expect(provider, DATABASE, OF_THE_SERVER, &kept).await?;
 
     provider.sql(DATABASE, CREATE_SLOT).await?;
     app.expect("restore undo hue --confirm hue", 4, &lost)?;
     app.expect("restore undo hue --confirm hue --drop-slots", 0, &[])?;
     expect(provider, "postgres", SLOTS, "0").await?;
-    expect(provider, DATABASE, OF_THE_SERVER, "app|t|fast").await?;
+    expect(provider, DATABASE, OF_THE_SERVER, &kept).await?;
     expect(provider, DATABASE, "SELECT count(*) FROM pg_publication_tables WHERE tablename = 'ward'", "2")
         .await?;
     team.run(APP, DATABASE, "DROP TABLE ward").await?;

@@ -14,7 +14,12 @@ BEGIN
         WHERE c.oid = TG_RELID AND r.rolname = current_user AND r.rolname !~ '^t_[0-9a-f]{12}'
             AND NOT (r.rolsuper OR r.rolcreaterole OR r.rolbypassrls)
             AND c.relowner IN (SELECT roleid FROM pg_auth_members WHERE member = r.oid)
-            AND NOT EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND pg_get_userbyid(roleid) !~ '^t_[0-9a-f]{12}');
+            AND NOT EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND pg_get_userbyid(roleid) !~ '^t_[0-9a-f]{12}')
+            AND NOT EXISTS (SELECT FROM pg_publication WHERE pubowner = r.oid)
+            AND NOT EXISTS (SELECT FROM pg_tablespace t
+                WHERE has_tablespace_privilege(r.oid, t.oid, 'CREATE') AND NOT has_tablespace_privilege(c.relowner, t.oid, 'CREATE'))
+            AND NOT EXISTS (SELECT FROM pg_parameter_acl
+                WHERE has_parameter_privilege(r.oid, parname, 'SET') AND NOT has_parameter_privilege(c.relowner, parname, 'SET'));
     END IF;
     RETURN NULL;
 END $reeve$;

@@ -143,6 +143,13 @@ impl Found {
                 .to_owned(),
             "The schema _reeve is added, with a record of the applied migrations".to_owned(),
         ];
+        if request.channel.is_some_and(|channel| channel.setup.layout == Layout::Prisma) {
+            changes.push(format!(
+                "Prisma runs each file as the tenant's owner role, unless {0} has further privileges. Begin a file that \
+                 names {0} with RESET ROLE. If OWNED BY fails, put ALTER TABLE … OWNER TO CURRENT_USER before it",
+                renaming.owner()
+            ));
+        }
         let mapped = renaming.mapped();
         changes.extend(
             mapped.map(|role| {

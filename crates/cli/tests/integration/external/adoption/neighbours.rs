@@ -13,7 +13,7 @@ const HISTORY: &str = "CREATE TABLE _prisma_migrations (id varchar(36) PRIMARY K
 const TABLES: &str = "CREATE TABLE fee (id int PRIMARY KEY); CREATE SCHEMA scratch;
     CREATE TABLE patient AS SELECT 1 AS id, 'An'::text AS name; ALTER TABLE patient ENABLE ROW LEVEL SECURITY;
     CREATE TABLE chart AS SELECT generate_series(1, 2) AS id; ALTER TABLE chart ENABLE ROW LEVEL SECURITY;
-    CREATE POLICY open ON chart USING (id = 1);";
+    CREATE POLICY open ON chart USING (id = 1); CREATE PUBLICATION fees FOR TABLE fee;";
 /// What Prisma writes when a column gets `autoincrement()`.
 const AUTOINCREMENT: &str =
     "CREATE SEQUENCE fee_id_seq; ALTER TABLE fee ALTER id SET DEFAULT nextval('fee_id_seq');
@@ -38,7 +38,9 @@ pub async fn work_as_before(external: &External) -> Result<()> {
     )
     .await?;
     app.push_with(&[], "--no-trial --tables-without-policies allow", 0, &[])?;
-    app.expect("tenant adopt clinic --channel clinic --domain clinic.example", 0, &["1 adopted"])?;
+    let adopt = "tenant adopt clinic --channel clinic --domain clinic.example";
+    app.expect(&format!("{adopt} --dry-run"), 0, &["RESET"])?;
+    app.expect(adopt, 0, &["1 adopted"])?;
     team.expect("feed", DATABASE, "SELECT count(*) FROM fee", "0").await?;
     team.expect("bouncer", DATABASE, "SELECT count(*) > 0 FROM pg_authid", "true").await?;
 
@@ -46,6 +48,17 @@ pub async fn work_as_before(external: &External) -> Result<()> {
     team.expect(APP, DATABASE, "SELECT current_user", APP).await?;
     app.push_with(&[], "--no-trial", 0, &[])?;
     app.expect("tenant migrate clinic", 0, &[])?;
+
+    // These files are not pushed, so each leaves the history as it was.
+    let as_prisma = async |sql: &str| {
+        let start = "INSERT INTO _prisma_migrations (id, checksum, migration_name) VALUES ('x', '', 'x')";
+        team.run(APP, DATABASE, &format!("BEGIN; {start}; {sql}; ROLLBACK")).await
+    };
+    as_prisma("ALTER PUBLICATION fees ADD TABLE chart").await?;
+    as_prisma(&format!("RESET ROLE; ALTER TABLE fee OWNER TO {APP}")).await?;
+    administer(&format!("GRANT SET ON PARAMETER session_replication_role TO {APP}")).await?;
+    as_prisma("SET session_replication_role = replica").await?;
+    administer(&format!("REVOKE SET ON PARAMETER session_replication_role FROM {APP}")).await?;
 
     team.run("analyst", DATABASE, "CREATE VIEW scratch.charts AS TABLE chart").await?;
     team.run("guest", DATABASE, "CREATE TABLE scratch.unreadable (id int)").await?;

@@ -131,7 +131,7 @@ pub(super) fn about_roles(
                     let failure = Failure::usage(place, format!("{role} cannot own a view or a function; the object would belong to the tenant's owner role instead, and run with that role's privileges"));
                     return Err(failure.fix(format!("if that is acceptable, push with {}", flag(role, "owner"))));
                 }
-                RoleNote::PartialGrant => "this grants the application only some privileges, but automatic grants add the others; to give it only the privileges that the files grant, push with --grants stated".to_owned(),
+                RoleNote::PartialGrant => "this grants the application only some privileges, but in a tenant that Reeve creates, automatic grants add the others; to give it only the privileges that the files grant, push with --grants stated".to_owned(),
                 RoleNote::RevokesColumn => "revoking a privilege on a column has no effect while the application has \
                     that privilege on the whole table; \
                     revoke it on the table, and grant it on the other columns".to_owned(),

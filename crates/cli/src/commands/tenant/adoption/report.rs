@@ -45,6 +45,9 @@ pub(super) struct Row {
     pub old_logins: Option<Vec<OldLogin>>,
     #[serde(skip)]
     pub request: Option<Request>,
+    /// In a dry run, whether the row is ready only with `--force`.
+    #[serde(skip)]
+    pub needs_force: bool,
     #[serde(skip)]
     exit: Exit,
 }
@@ -61,6 +64,7 @@ impl Row {
             plan: None,
             old_logins: None,
             request: None,
+            needs_force: false,
             exit: Exit::Ok,
         }
     }
@@ -174,11 +178,13 @@ pub(super) fn some_of(rows: &[&Row]) -> String {
 
 fn summary(rows: &[Row], words: Words, dry_run: bool) -> String {
     let count = |result| rows.iter().filter(|row| row.result == result).count();
+    let forced = rows.iter().filter(|row| row.result == Outcome::Ready && row.needs_force).count();
     let mut text = match dry_run {
-        true => format!("{} can be {}", count(Outcome::Ready), words.done),
+        true => format!("{} can be {}", count(Outcome::Ready) - forced, words.done),
         false => format!("{} {}", count(Outcome::Done), words.done),
     };
     for (number, label) in [
+        (forced, "only with --force"),
         (count(Outcome::Skipped), words.skipped),
         (count(Outcome::Refused), "refused"),
         (count(Outcome::Failed), "failed"),
@@ -206,5 +212,8 @@ mod tests {
         let words = Words { done: "sealed", skipped: "already sealed" };
         assert_eq!(summary(&rows, words, true), "1 can be sealed, 4 refused; nothing was changed");
         assert_eq!(summary(&rows, words, false), "0 sealed, 4 refused, 1 not started");
+        rows[4].needs_force = true;
+        let expected = "0 can be sealed, 1 only with --force, 4 refused; nothing was changed";
+        assert_eq!(summary(&rows, words, true), expected);
     }
 }

@@ -68,6 +68,7 @@ pub async fn run(args: Seal, session: &Session) -> Result<(), Failure> {
             turn: args.scheduling.wire(),
             ..Default::default()
         }));
+        row.needs_force = args.trial.dry_run && !args.force && risk.is_some();
         if let Some(risk) = risk.filter(|_| !is_accepted && !args.trial.dry_run) {
             row.refuse(format!("{} (--{})", risk.description, Kind::OldLoginInUse.flag()));
         }

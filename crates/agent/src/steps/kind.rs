@@ -209,7 +209,7 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::ExportDatabase => (Operation, NoProgress, Primary, false, Unused),
         Goal::LoadDatabase => (Operation, NoProgress, Primary, true, Read),
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
-        Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
+        Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Read),
         Goal::RestoreServer | Goal::ListArchive => (Operation, NoProgress, Primary, false, Unused),
         // This step briefly closes the server, so the member leaves `Mode::Primary`. That cancels every step that
         // must run on the primary. With `Primary` here, this step would therefore cancel itself.

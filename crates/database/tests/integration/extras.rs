@@ -7,6 +7,7 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::Profile;
 use reeve_domain::tenant::profile::extras::{BuiltInPrivilege, Extras, Publication, PublishedTable};
 
+use crate::adoption::{Case, as_role, channel};
 use crate::fixture::{Account, Postgres, run};
 
 #[tokio::test]
@@ -60,6 +61,23 @@ async fn an_ordinary_account_names_the_extras_that_it_cannot_keep() {
     let kept = apply(server, &tenant, &wanted).await;
     assert_eq!(kept.publications, wanted.extras.publications[1..]);
     assert_eq!(kept.relation_tablespaces, wanted.extras.relation_tablespaces);
+}
+
+#[tokio::test]
+async fn a_publication_that_migrations_maintain_goes_back_with_the_schema() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await.spec.id);
+    let case = Case {
+        before: "CREATE PUBLICATION dbz",
+        after: "ALTER PUBLICATION dbz ADD TABLE patient; CREATE PUBLICATION \"Later\"",
+        ..Case::default()
+    };
+    as_role(postgres, &format!("{tenant}_ddl"), tenant.as_str(), case.before).await.unwrap();
+    let restored = profile::read_own(server, &tenant, tenant.as_str()).await.unwrap().extras;
+    let named = |name: &str| Publication { name: name.to_owned(), ..Publication::default() };
+    let mut live = Extras { publications: ["by_hand", "dbz", "Later"].map(named).into(), ..restored.clone() };
+    profile::follow_files(server, &tenant, tenant.as_str(), &channel(&case), &mut live).await.unwrap();
+    assert_eq!(live.publications, [named("by_hand"), restored.publications[0].clone()]);
 }
 
 /// The isolation findings about publications.

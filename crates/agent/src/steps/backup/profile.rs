@@ -15,7 +15,7 @@ use reeve_proto::v1::{LoadDatabase, ProfileOrder};
 use reeve_storage::backup::Manifest;
 use tracing::warn;
 
-use crate::steps::Context;
+use crate::steps::{Context, migrate};
 
 /// From this attempt on, any failure to read the live database counts as damage.
 const LAST_ATTEMPTS_FROM: u32 = 3;
@@ -204,7 +204,12 @@ pub(super) async fn carry_over(context: &Context<'_>, incoming: &str) -> Result<
     let Some(live) = live(context, &context.tenant.id).await? else {
         return Ok(Vec::new());
     };
-    let profile = with_registered(context, live);
+    let mut profile = with_registered(context, live);
+    // A channel that cannot be read must not prevent a restore.
+    if let Ok(channel) = migrate::channel(context).await {
+        let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+        profile::follow_files(server, tenant, incoming, &channel, &mut profile.extras).await?;
+    }
     let applied = profile::apply(context.hosting.server(), &context.tenant.id, incoming, &profile).await?;
     Ok([applied.obstacles, applied.warnings].concat())
 }

@@ -9,12 +9,15 @@ mod owners;
 mod publications;
 mod tablespaces;
 
+use std::collections::BTreeSet;
+
 use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::extras::{Extras, Origin};
 use sqlx::Connection;
 
 use crate::error::Error;
 use crate::publications::{execute, list, quote_names};
+use crate::schema::Channel;
 use crate::server::Server;
 
 const FILE_MISSING: &str = "58P01";
@@ -85,6 +88,40 @@ pub(super) async fn apply(
     }
     let _ = session.close().await;
     Ok(warnings)
+}
+
+/// Puts the publications that the channel's files name into `extras` as `database` has them. They belong to its schema
+/// version, because a migration that runs again would fail on what it has published before.
+pub async fn follow_files(
+    server: &Server,
+    tenant: &TenantId,
+    database: &str,
+    channel: &Channel,
+    extras: &mut Extras,
+) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    for statement in channel.versions.iter().flat_map(|file| &file.up.statements) {
+        let sql = statement.sql.to_lowercase();
+        let own: Vec<&str> = sql
+            .split(|c: char| c.is_whitespace() || "\";".contains(c))
+            .filter(|word| !word.is_empty())
+            .collect();
+        for run in own.windows(3) {
+            if matches!(run[0], "create" | "alter" | "drop") && run[1] == "publication" {
+                names.insert(run[2].to_owned());
+            }
+        }
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut session = server.control_even_if_closed(database).await?;
+    quote_names(&mut session).await?;
+    let own = list(server, &mut session, tenant).await?;
+    let _ = session.close().await;
+    extras.publications.retain(|one| !names.contains(&one.name.to_lowercase()));
+    extras.publications.extend(own.into_iter().filter(|one| names.contains(&one.name.to_lowercase())));
+    Ok(())
 }
 
 /// Whether the live database is lost or damaged. That must not prevent its restore.

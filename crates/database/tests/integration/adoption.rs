@@ -234,10 +234,21 @@ async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() 
     assert!(can_connect(postgres, "feed", "clinic").await && !can_connect(postgres, "owner", "clinic").await);
     assert_eq!(in_clinic("feed", "SELECT count(*)::text FROM public.bed").await, ["0"]);
     let ddl = format!("{tenant}_ddl");
-    in_clinic(&ddl, "CREATE PUBLICATION stray").await;
+    in_clinic(
+        &ddl,
+        "ALTER PUBLICATION beds DROP TABLE public.cot; ALTER PUBLICATION later ADD TABLE public.cot",
+    )
+    .await;
+    in_clinic(&ddl, "CREATE PUBLICATION migrated FOR TABLE public.bed; CREATE PUBLICATION reeve_cdc_stray")
+        .await;
+    let kept = profile::read_own(server, tenant, "clinic").await.unwrap().extras.publications;
+    assert_eq!(
+        Vec::from_iter(kept.iter().map(|one| &*one.name)),
+        ["beds", "everything", "later", "migrated"]
+    );
     let found = crate::extras::reported(server, tenant, "clinic").await;
     assert!(found.len() == 1 && found[0].contains("stray"), "{found:?}");
-    in_clinic(&ddl, "DROP PUBLICATION stray").await;
+    in_clinic(&ddl, "DROP PUBLICATION reeve_cdc_stray").await;
     let _session = feed.control("clinic").await.unwrap();
     adoption::set_admission(server, tenant, false).await.unwrap();
     assert_eq!(adoption::end_old_sessions(server, &[tenant.to_string()], false).await.unwrap(), 1);
@@ -247,7 +258,10 @@ async fn publications_and_their_consumer_outlast_adoption_sealing_and_release() 
     assert!(can_connect(postgres, "feed", "clinic").await);
     in_clinic("owner", "ALTER PUBLICATION beds SET TABLE public.cot").await;
     let owners = "SELECT concat(pubname, ' ', pubowner::regrole) FROM pg_publication ORDER BY 1";
-    assert_eq!(in_clinic("owner", owners).await, ["beds owner", "everything provider", "later owner"]);
+    assert_eq!(
+        in_clinic("owner", owners).await,
+        ["beds owner", "everything provider", "later owner", "migrated owner"]
+    );
 }
 
 #[tokio::test]
@@ -399,6 +413,30 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
     let copied = "SELECT setconfig::text FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
         WHERE datname = 'incoming' AND setrole = 'app'::regrole";
     assert_eq!(as_role(postgres, "owner", "clinic", copied).await.unwrap(), ["{app.org=a}"]);
+}
+
+#[tokio::test]
+async fn a_restore_names_the_objects_that_would_lose_their_owner() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    create(postgres, "clinic", "CREATE TABLE bed (); GRANT CREATE ON SCHEMA public TO app, helper").await;
+    let lookup = "CREATE FUNCTION public.get_auth(text) RETURNS text SECURITY DEFINER LANGUAGE sql \
+        AS 'SELECT passwd FROM pg_shadow WHERE usename = $1'; REVOKE ALL ON FUNCTION public.get_auth FROM PUBLIC";
+    as_role(postgres, "provider", "clinic", lookup).await.unwrap();
+    let server = &postgres.server;
+    let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
+    for role in ["app", "helper"] {
+        as_role(postgres, role, "clinic", &format!("CREATE VIEW public.of_{role} AS SELECT 1"))
+            .await
+            .unwrap();
+    }
+    let live = profile::read_own(server, tenant, "clinic").await.unwrap();
+    let obstacles = profile::obstacles(server, tenant, &live).await.unwrap();
+    let [of_app, of_provider] = obstacles.as_slice() else { panic!("{obstacles:?}") };
+    assert!(of_app.starts_with("app would no longer own view public.of_app; run GRANT"), "{of_app}");
+    let again = of_provider.split_once("run again: ").unwrap().1;
+    assert!(again.contains("OWNER TO provider") && again.ends_with("SECURITY DEFINER"), "{again}");
+    as_role(postgres, "provider", "clinic", again).await.unwrap();
 }
 
 #[tokio::test]

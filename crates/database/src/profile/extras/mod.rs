@@ -5,8 +5,11 @@
 //! can lose them.
 
 mod built_in;
+mod owners;
 mod publications;
 mod tablespaces;
+
+use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::extras::{Extras, Origin};
@@ -14,7 +17,10 @@ use sqlx::Connection;
 
 use crate::error::Error;
 use crate::publications::{execute, list, quote_names};
+use crate::schema::Channel;
 use crate::server::Server;
+
+const FILE_MISSING: &str = "58P01";
 
 pub(super) async fn read(server: &Server, tenant: &TenantId, database: &str) -> Result<Extras, Error> {
     let mut session = server.control(database).await?;
@@ -45,6 +51,7 @@ pub(super) async fn obstacles(
         let used: Vec<String> = tablespace.iter().chain(relation_tablespaces.values()).cloned().collect();
         obstacles.extend(tablespaces::obstacles(server, &used).await?);
         obstacles.extend(built_in::obstacle(server, built_in_privileges).await?);
+        obstacles.extend(owners::obstacles(server, tenant).await?);
     }
     Ok(obstacles)
 }
@@ -81,6 +88,45 @@ pub(super) async fn apply(
     }
     let _ = session.close().await;
     Ok(warnings)
+}
+
+/// Puts the publications that the channel's files name into `extras` as `database` has them. They belong to its schema
+/// version, because a migration that runs again would fail on what it has published before.
+pub async fn follow_files(
+    server: &Server,
+    tenant: &TenantId,
+    database: &str,
+    channel: &Channel,
+    extras: &mut Extras,
+) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    for statement in channel.versions.iter().flat_map(|file| &file.up.statements) {
+        let sql = statement.sql.to_lowercase();
+        let own: Vec<&str> = sql
+            .split(|c: char| c.is_whitespace() || "\";".contains(c))
+            .filter(|word| !word.is_empty())
+            .collect();
+        for run in own.windows(3) {
+            if matches!(run[0], "create" | "alter" | "drop") && run[1] == "publication" {
+                names.insert(run[2].to_owned());
+            }
+        }
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut session = server.control_even_if_closed(database).await?;
+    quote_names(&mut session).await?;
+    let own = list(server, &mut session, tenant).await?;
+    let _ = session.close().await;
+    extras.publications.retain(|one| !names.contains(&one.name.to_lowercase()));
+    extras.publications.extend(own.into_iter().filter(|one| names.contains(&one.name.to_lowercase())));
+    Ok(())
+}
+
+/// Whether the live database is lost or damaged. That must not prevent its restore.
+fn is_damage(error: &Error) -> bool {
+    error.is_permanent() || error.code() == FILE_MISSING
 }
 
 fn origin(server: &Server, tenant: &TenantId) -> Origin {

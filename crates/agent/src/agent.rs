@@ -43,6 +43,8 @@ use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the shutdown waits for cancelled tasks. A task that is blocked on the disk cannot be cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a signal to stop waits for a start that is under way.
+const START_AFTER_SIGNAL_MAX: Duration = Duration::from_secs(20);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Joins the cluster with a token, and prints the agent's identity. An external server is checked before the token is
@@ -130,13 +132,15 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     }
     info!(name = config.name, version = env!("CARGO_PKG_VERSION"), "starting the agent");
     let api = Api::connect(&config.registry.nodes, &credentials)?;
+    // PostgreSQL takes commits before the start has ended, so a signal from then on must lead to an orderly stop.
+    let (stop, early_stop) = (stop_signal()?, stop_signal()?);
     let (hosting, status, replicator) = match config.external() {
         Some(settings) => {
             let (why, reasons) = watch::channel("starting".to_owned());
             let external = tokio::select! {
                 started = Box::pin(External::start(&config, settings, &api, tasks, why)) => started?,
                 never = http::serve_while_waiting(config.http.listen, reasons) => match never {},
-                stopped = wait_for_stop() => return stopped,
+                () = when_ready(early_stop) => return Ok(()),
             };
             (Hosting::from(external.clone()), external.status(), None)
         }
@@ -146,8 +150,15 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
                 agent_dir: config.data_dir.clone(),
                 registry_nodes: config.registry.nodes.clone(),
             };
-            let replicator =
-                Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks).await?;
+            let starting = Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks);
+            let give_up = async {
+                early_stop.await;
+                tokio::time::sleep(START_AFTER_SIGNAL_MAX).await;
+            };
+            let replicator = tokio::select! {
+                started = Box::pin(starting) => started?,
+                () = give_up => bail!("stopped before the start had ended; PostgreSQL may still be running"),
+            };
             (Hosting::Own(replicator.host()), replicator.status(), Some(replicator))
         }
     };
@@ -258,9 +269,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     tasks.spawn("link", link.run());
 
     if let Some(external) = hosting.external() {
-        return serve_external(external).await;
+        return serve_external(external, stop).await;
     }
-    wait_for_stop().await?;
+    when_ready(stop).await;
     match replicator.zip(pitr) {
         Some((replicator, pitr)) => replicator.stop(&pitr).await,
         None => Ok(()),
@@ -269,9 +280,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
 
 /// Waits for a signal. After a major upgrade of the server, restarts the agent so that it picks matching client
 /// programs.
-async fn serve_external(external: &External) -> anyhow::Result<()> {
+async fn serve_external(external: &External, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let is_upgraded = tokio::select! {
-        stopped = wait_for_stop() => stopped.map(|()| false)?,
+        () = when_ready(stop) => false,
         () = external.upgraded() => true,
     };
     external.stop().await;
@@ -303,25 +314,32 @@ async fn prune_logs(host: Host) {
     }
 }
 
-async fn wait_for_stop() -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut restart = signal(SignalKind::user_defined1())?;
+/// Tells systemd that the agent is ready, and waits for `stop`.
+async fn when_ready(stop: impl Future<Output = ()>) {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         warn!(%error, "cannot tell systemd that the agent is ready");
     }
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-        _ = restart.recv() => {
-            info!("the agent exits for a restart; PostgreSQL keeps running");
-            // Exit at once, as if the agent had crashed. A primary's lease stays valid, and the next agent process
-            // resumes unfinished steps from the journal.
-            #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
-            std::process::exit(0);
+    stop.await;
+}
+
+/// Returns a future that ends once a signal has asked the agent to stop, at any time after this call.
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut restart = signal(SignalKind::user_defined1())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = restart.recv() => {
+                info!("the agent exits for a restart; PostgreSQL keeps running");
+                // Exit at once, as if the agent had crashed. A primary's lease stays valid, and the next agent process
+                // resumes unfinished steps from the journal.
+                #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
+                std::process::exit(0);
+            }
         }
-    }
-    Ok(())
+    })
 }
 
 fn settings(config: &Config, files: &IdentityFiles) -> HostSettings {

@@ -44,6 +44,13 @@ async fn a_shutdown_outlasts_a_short_outage_of_the_store_and_reports_a_long_one(
     until("the agent to exit", TIMEOUT, async || Ok((!agent.is_running()).then_some(()))).await?;
     ensure!(archived(&app, &database)? == patients);
 
+    // A signal in the middle of the start stops PostgreSQL too.
+    agent.start()?;
+    until("PostgreSQL to start", TIMEOUT, async || Ok(fs::exists(&pid_file)?.then_some(()))).await?;
+    agent.begin_stop();
+    until("the agent to exit", TIMEOUT, async || Ok((!agent.is_running()).then_some(()))).await?;
+    ensure!(!fs::exists(&pid_file)?, "PostgreSQL still runs");
+
     agent.start()?;
     until("a commit", TIMEOUT, async || app.admit("hue", 1).await.map(Some)).await?;
     let _outage = Outage::begin(&fleet)?;

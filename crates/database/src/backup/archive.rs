@@ -47,6 +47,15 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether this is a publication of a change stream or a move, one of its tables, or its comment.
+    fn is_agent_publication(&self) -> bool {
+        let name = match self.kind.as_str() {
+            "COMMENT" => self.name.strip_prefix("PUBLICATION ").map(|name| name.trim_start_matches('"')),
+            kind => kind.starts_with("PUBLICATION").then_some(self.name.as_str()),
+        };
+        name.is_some_and(crate::publications::is_reserved)
+    }
+
     /// Whether this is a trigger that the agent added to enforce a write freeze or a quota. Dumps omit the functions
     /// that such triggers call, so the triggers cannot be restored. The triggers on an adopted database's history
     /// table count too, and so do their functions and grants.
@@ -354,7 +363,8 @@ pub(super) fn edited(start: &[u8], entries: &[Entry], added: &[AddedRows<'_>]) -
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
         return start.to_vec();
     };
-    let kept: Vec<&Entry> = entries.iter().filter(|entry| !entry.is_agent_trigger()).collect();
+    let kept: Vec<&Entry> =
+        entries.iter().filter(|entry| !entry.is_agent_trigger() && !entry.is_agent_publication()).collect();
     let (before, after) = kept.split_at(kept.iter().take_while(|entry| !entry.is_after_rows).count());
     let mut out =
         [&start[..first.bytes.start - 5], &int_bytes((kept.len() + added.len()) as i64)[..]].concat();

@@ -94,22 +94,24 @@ async fn check_readable(server: &Server, session: &mut PgConnection, left_out: &
     Err(Error::permanent("DUMP_FAILED", why))
 }
 
-/// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe.
+/// Starts `pg_dump`, which writes an archive in the custom format to the returned pipe. It has no publications, because
+/// a backup has the tenant's in its profile.
 pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program, ChildStdout), Error> {
+    start_with_publications(server, database, &[args, &["--no-publications"][..]].concat())
+}
+
+/// Like [`start`], for a dump that comes without a profile. [`portable`] removes the publications of Reeve's streams and
+/// moves.
+pub fn start_with_publications(
+    server: &Server,
+    database: &str,
+    args: &[&str],
+) -> Result<(Program, ChildStdout), Error> {
     let mut command = program::command(server, "pg_dump");
     let (role, password) = (server.dump_role(database), server.dump_password(database));
     server.connector().add_login(&mut command, &role, password);
     command.args(["--dbname", &conninfo_of(database), "--no-password"]);
-    command
-        .args([
-            "--format=custom",
-            "--encoding=UTF8",
-            // Some publications are those of Reeve's streams and moves. The tenant's own are in its profile.
-            "--no-publications",
-            "--lock-wait-timeout",
-            BULK_LOCK_TIMEOUT,
-        ])
-        .args(args);
+    command.args(["--format=custom", "--encoding=UTF8", "--lock-wait-timeout", BULK_LOCK_TIMEOUT]).args(args);
     let settings = server.with_optional(SessionSettings::unprivileged(server.connector().major));
     command.env("PGOPTIONS", settings.text());
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
@@ -126,7 +128,7 @@ fn conninfo_of(database: &str) -> String {
 pub type Output = Chain<Cursor<Vec<u8>>, ChildStdout>;
 
 /// Removes what another server could not load from an archive's table of contents: the agent's freeze and quota
-/// triggers, and PostgreSQL's internal column options. `pg_dump` has no option to omit them.
+/// triggers, its publications, and PostgreSQL's internal column options. `pg_dump` has no option to omit them.
 pub async fn portable(mut dump: ChildStdout) -> Result<Output, Error> {
     let (start, entries) = read_entries(&mut dump).await?;
     Ok(Cursor::new(archive::edited(&start, &entries, &[])).chain(dump))

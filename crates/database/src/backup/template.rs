@@ -15,7 +15,8 @@ pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error
     let database = template.as_str();
     roles::admit_dump(server, database).await?;
     let args = ["--format=plain", "--no-owner", "--no-privileges", "--exclude-schema=_reeve"];
-    let (pg_dump, output) = dump::start(server, database, &args)?;
+    // A template has no change stream and never moves, so all of its publications are the migrations'.
+    let (pg_dump, output) = dump::start_with_publications(server, database, &args)?;
     let mut sql = Vec::new();
     output.take(FILE_BYTES_MAX + 1).read_to_end(&mut sql).await?;
     if sql.len() as u64 > FILE_BYTES_MAX {

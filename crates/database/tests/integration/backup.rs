@@ -6,7 +6,7 @@ use futures::{StreamExt, stream};
 use reeve_database::backup::archive::Archive;
 use reeve_database::backup::contents::record;
 use reeve_database::backup::differences::Differences;
-use reeve_database::backup::dump::Snapshot;
+use reeve_database::backup::dump::{self, Snapshot};
 use reeve_database::backup::restore::Restore;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::backup::{compare, dump_session, program, template, verify};
@@ -18,7 +18,7 @@ use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::updates::bugs::can_share_standby_snapshot;
 use reeve_proto::v1::{LoadDatabase, MaskColumn, MaskRules, MaskTable};
 use reeve_storage::backup::{Manifest, Parts};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fixture::{Account, EXTENSIONS, Postgres, Tenant, assert_missing, run};
 
@@ -37,8 +37,28 @@ pub async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres
     let unchecked =
         (!postgres.is_superuser).then(|| Capability::UntrustedExtensions.needed_for("the indexes: amcheck"));
     assert_eq!(differences.unchecked, Vec::from_iter(unchecked));
-    let sql = template::dump(&postgres.server, &tenant.spec.id).await.unwrap();
-    assert!(String::from_utf8(sql).unwrap().contains("CREATE TABLE public.patient"));
+
+    let (server, id) = (&postgres.server, &tenant.spec.id);
+    postgres.migrate(&tenant, "V002__feed", "CREATE PUBLICATION feed FOR TABLE patient;").await.unwrap();
+    let sql = String::from_utf8(template::dump(server, id).await.unwrap()).unwrap();
+    assert!(sql.contains("CREATE TABLE public.patient"));
+    assert!(sql.contains("ALTER PUBLICATION feed ADD TABLE ONLY public.patient"), "{sql}");
+
+    // An export has the tenant's publications, and not the agent's.
+    let mut session = postgres.operator.control(id.as_str()).await.unwrap();
+    for sql in [
+        "CREATE PUBLICATION reeve_cdc_a FOR TABLE public.patient",
+        "COMMENT ON PUBLICATION reeve_cdc_a IS 'a'",
+    ] {
+        run(&mut session, sql).await.unwrap();
+    }
+    let (pg_dump, output) = dump::start_with_publications(server, id.as_str(), &[dump::QUOTE_ALL]).unwrap();
+    let mut export = Vec::new();
+    dump::portable(output).await.unwrap().read_to_end(&mut export).await.unwrap();
+    pg_dump.wait().await.map_err(dump::dump_failed).unwrap();
+    let export = String::from_utf8_lossy(&export);
+    assert!(export.contains("ALTER PUBLICATION \"feed\" ADD TABLE") && !export.contains("reeve_cdc_a"));
+    run(&mut session, "DROP PUBLICATION reeve_cdc_a").await.unwrap();
 }
 
 /// Definitions that differ slightly after a plain dump and restore. The differences are harmless.

@@ -68,7 +68,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
         if is_reserved_publication(&name) || new_name.is_some_and(|name| is_reserved_publication(&name)) {
             return refuse(
                 "names a publication of Reeve's streams or moves",
-                "choose another name, or dump again with pg_dump --no-publications",
+                "choose another name; in a dump, remove the statements that name it",
             );
         }
         if rest.has(&["all", "tables"]) || rest.has(&["tables", "in", "schema"]) {

@@ -70,7 +70,8 @@ async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> R
     roles::admit_dump(hosting.server(), database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
     // Leave out the privileges. They refer to Reeve's roles, which do not exist on another server.
-    let (pg_dump, stdout) = dump::start(hosting.server(), database, &["--no-privileges", QUOTE_ALL])?;
+    let (pg_dump, stdout) =
+        dump::start_with_publications(hosting.server(), database, &["--no-privileges", QUOTE_ALL])?;
     let mut archive = match dump::portable(stdout).await {
         Ok(archive) => archive,
         // The output may have ended early because pg_dump failed. If so, report pg_dump's error instead.

@@ -76,6 +76,8 @@ impl Objects {
     pub fn differences(&self, expected: &Objects, ignored: &BTreeSet<String>) -> Vec<String> {
         let line = |name: &String| match (self.by_name.get(name), expected.by_name.get(name)) {
             (Some(_), Some(_)) => Some(format!("changed {name}")),
+            // It may have come with an adoption or an import.
+            (Some(_), None) if name.starts_with("publication ") => None,
             (Some(found), None) => expected.has_parent_of(found).then(|| format!("unexpected {name}")),
             (None, Some(wanted)) => self.has_parent_of(wanted).then(|| format!("missing {name}")),
             (None, None) => None,

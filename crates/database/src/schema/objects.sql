@@ -67,6 +67,14 @@ SELECT format('policy %I on %s', p.polname, r.qualified), r.name,
         pg_get_expr(p.polwithcheck, r.oid, true))
 FROM relations r JOIN pg_policy p ON p.polrelid = r.oid WHERE p.polname <> 'reeve_all_rows'
 UNION ALL
+SELECT 'publication ' || quote_ident(p.pubname), '',
+    concat_ws('|', p.puballtables, p.pubinsert, p.pubupdate, p.pubdelete, p.pubtruncate, p.pubviaroot,
+        ARRAY(SELECT concat_ws('|', r.qualified, pg_get_expr(m.prqual, r.oid, true),
+                ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = r.oid AND attnum = ANY (m.prattrs) ORDER BY 1))
+            FROM pg_publication_rel m JOIN relations r ON r.oid = m.prrelid WHERE m.prpubid = p.oid
+            ORDER BY r.qualified COLLATE "C"))
+FROM pg_publication p WHERE p.pubname !~ '^reeve_(cdc|move)_'
+UNION ALL
 SELECT 'function ' || f.oid::regprocedure::text, s.name,
     concat_ws('|', f.prokind, f.provolatile, f.prosecdef, f.proisstrict, f.proconfig, pg_get_function_arguments(f.oid),
         pg_get_function_result(f.oid), pg_get_function_sqlbody(f.oid),

@@ -1,5 +1,7 @@
 //! Tests that apply migration files as the tenant's migration role.
 
+use std::collections::BTreeSet;
+
 use reeve_database::schema::objects::Objects;
 use reeve_database::schema::privileges;
 use reeve_database::{Capability, backup};
@@ -50,4 +52,13 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let enabled =
         format!("SELECT (rolcanlogin OR rolbypassrls)::text FROM pg_roles WHERE rolname = '{id}_mig'");
     assert_eq!(run(&mut session, &enabled).await.unwrap(), ["false"]);
+
+    let without = Objects::read(server, id, &setup).await.unwrap();
+    postgres.migrate(&tenant, "V006__feed", "CREATE PUBLICATION feed FOR TABLE patient;").await.unwrap();
+    let with = Objects::read(server, id, &setup).await.unwrap();
+    run(&mut session, "ALTER PUBLICATION feed ADD TABLE public.note").await.unwrap();
+    let (wider, none) = (Objects::read(server, id, &setup).await.unwrap(), BTreeSet::new());
+    assert_eq!(without.differences(&with, &none), ["missing publication feed"]);
+    assert_eq!(wider.differences(&with, &none), ["changed publication feed"]);
+    assert!(with.differences(&without, &none).is_empty(), "it may have come with the tenant");
 }

@@ -40,6 +40,7 @@ fn tenants_differ(old: &Tenant, new: &Tenant) -> bool {
 fn catalogs_differ(old: &Catalog, new: &Catalog) -> bool {
     old.policy != new.policy
         || old.deleted != new.deleted
+        || old.settings_changed != new.settings_changed
         || old.backups.is_empty() != new.backups.is_empty()
         || last_unscheduled(old) != last_unscheduled(new)
 }

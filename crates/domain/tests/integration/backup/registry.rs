@@ -9,6 +9,7 @@ use super::fixture::{DAY, HOUR, add_store, assert_refused, cluster, folder_store
 use super::store_copies::copy;
 use super::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
+use crate::tenant::configure::configure;
 
 fn chosen(world: &TestCluster) -> Vec<&str> {
     registry::stores(&world.state).into_iter().map(|store| store.name.as_str()).collect()
@@ -90,6 +91,14 @@ fn only_changes_that_a_recovery_needs_make_a_backup_due_at_once() {
     assert!(is_urgent(world, |world| archive(world, &[(1, 2)])), "the first base backup");
     assert!(is_urgent(world, scheduled_backup), "a tenant's first backup");
     assert!(is_urgent(world, |world| _ = world.back_up(1)), "a manual backup");
+    // The last change removes a setting that only the tenant's database or its backups may have.
+    for changes in ["timezone=Asia/Tokyo", "timezone=", "jit="] {
+        let set = |world: &mut TestCluster| {
+            let operation = configure(world, changes).unwrap();
+            world.finish(&operation);
+        };
+        assert!(is_urgent(world, set), "{changes}");
+    }
 
     assert!(!is_urgent(world, scheduled_backup));
     assert!(!is_urgent(world, |world| drop(world.witness(&tenant(1)))));

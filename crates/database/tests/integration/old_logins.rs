@@ -220,8 +220,12 @@ async fn a_restricted_logins_later_objects_keep_its_privileges() {
     run_as(postgres, "provider", &format!("{load}; REFRESH MATERIALIZED VIEW kept")).await;
     let warning =
         old_owners::restore(server, tenant, CLINIC, &old_owners::find(server, &entries)).await.unwrap();
-    assert!(warning.unwrap().contains("privileges: view public.seen."));
+    let warning = warning.unwrap();
+    assert!(warning.contains("privileges: view public.seen."), "{warning}");
     is_as_before("restored").await;
+    run_as(postgres, "provider", warning.split_once("a superuser runs: ").unwrap().1).await;
+    let given_back = "pg_class WHERE relname = 'seen' AND relowner = 'guest'::regrole AND reloptions IS NULL";
+    assert_eq!(count(postgres, "guest", given_back).await, "1");
 
     let refusal = adoption::seal(server, tenant).await.unwrap_err().to_string();
     assert!(refusal.contains("guest owns") && can_connect(postgres, "guest", CLINIC).await, "{refusal}");

@@ -57,7 +57,7 @@ pub fn find(server: &Server, entries: &[Entry]) -> Vec<Entry> {
 }
 
 /// Handles the entries from [`find`] in the side database `database`. Returns a warning if an object now behaves
-/// differently.
+/// differently. In an adopted database, the warning has the SQL that gives the objects back.
 pub async fn restore(
     server: &Server,
     tenant: &TenantId,
@@ -69,6 +69,7 @@ pub async fn restore(
     }
     let (is_adopted, is_unsealed) = (server.is_adopted(tenant), adopted::is_unsealed(server, tenant).await?);
     let (mut session, mut changed) = (server.control(database).await?, Vec::new());
+    let mut remedies: Vec<String> = Vec::new();
     for entry in entries {
         let query = sqlx::query_as(ROLE).bind(&entry.owner).bind(&entry.schema);
         let owner: Option<(bool, bool)> = query.fetch_optional(&mut session).await?;
@@ -80,15 +81,41 @@ pub async fn restore(
             Some((true, may_create)) if is_due => give_back(&mut session, tenant, entry, may_create).await?,
             _ => restrict(&mut session, tenant, entry, owner.is_some() && is_unsealed).await?,
         };
-        changed.extend((!is_as_before).then(|| plan::object(entry)));
+        if !is_as_before {
+            changed.push(plan::object(entry));
+            remedies.extend(remedy(entry).filter(|_| owner.is_some()));
+        }
     }
+    let advice = match remedies.is_empty() {
+        true => String::new(),
+        false => format!(". To give them back, a superuser runs: {}", remedies.join("; ")),
+    };
     Ok((!changed.is_empty()).then(|| {
         format!(
             "these objects of old logins could not keep their owner's privileges: {}. A view or a function now uses \
-             its caller's, a materialized view is empty, and a rule is left out",
+             its caller's, a materialized view is empty, and a rule is left out{advice}",
             some_names(changed)
         )
     }))
+}
+
+/// The statements that undo [`restrict`]. The owner changes first, so that the object never acts as the tenant's owner
+/// role. For that reason a rule has none: its table may stay the tenant's.
+fn remedy(entry: &Entry) -> Option<String> {
+    if entry.kind == ROWS_OF_VIEW {
+        return Some(format!("REFRESH MATERIALIZED VIEW {}.{}", quoted(&entry.schema), quoted(&entry.name)));
+    }
+    let object = object(entry)?;
+    let then = match entry.kind.as_str() {
+        "VIEW" if !entry.create.contains("security_invoker") => {
+            format!("; ALTER {object} RESET (security_invoker)")
+        }
+        "VIEW" => String::new(),
+        "MATERIALIZED VIEW" => format!("; REFRESH {object}"),
+        "FUNCTION" | "PROCEDURE" => format!("; ALTER {object} SECURITY DEFINER"),
+        _ => return None,
+    };
+    Some(format!("ALTER {object} OWNER TO {}{then}", quoted(&entry.owner)))
 }
 
 /// The object's kind and name, as SQL.

@@ -13,7 +13,7 @@ pub const INSTALL: &str =
 
 /// The zone, and whether it is the importing role's own. Leaves out a zone that only this client sets.
 const TIME_ZONE: &str = "SELECT setting, source IN ('user', 'database user') FROM pg_catalog.pg_settings \
-    WHERE name = 'TimeZone' AND source <> 'client' AND setting <> 'localtime'";
+    WHERE name = 'TimeZone' AND source <> 'client'";
 /// The settings that this client does not set, as rows for [`ServerSetting`]. The caller appends a condition that selects
 /// the names.
 const SETTINGS: &str = "SELECT lower(name), source IN ('user', 'database user'), setting FROM pg_catalog.pg_settings \

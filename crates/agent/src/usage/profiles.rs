@@ -98,6 +98,7 @@ async fn check(server: &Server, shared: SharedProfile) -> Result<Option<SharedPr
         return Ok(None);
     };
     // The new database is not an adopted one, even if it is a copy of an adopted database on this server.
-    let obstacles = profile::obstacles(server, &server.shadow_id(), &profile).await?;
+    let mut obstacles = profile::obstacles(server, &server.shadow_id(), &profile).await?;
+    obstacles.extend(profile.zone_obstacle());
     Ok(Some(SharedProfile { tenant_ids: shared.tenant_ids, profile: Vec::new(), obstacles }))
 }

@@ -102,6 +102,10 @@ impl Properties {
                  pass --database-setting timezone=ZONE",
             );
         }
+        // In the profile, this zone is an obstacle that a dry run lists.
+        if found.settings.get("timezone").is_some_and(|zone| meaning::is_zone_of_machine(zone)) {
+            found.profile.inherited.extend(found.settings.remove_entry("timezone"));
+        }
         found.name_what_is_left_out(&dump.entries);
         found
     }

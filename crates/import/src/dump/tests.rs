@@ -298,6 +298,14 @@ fn the_time_zone_is_unknown_unless_the_user_or_the_dump_gives_one_for_every_role
     let found = Properties::of(&Dump { time_zone: Some(("Asia/Tokyo".to_owned(), true)), ..dump }, None, &[]);
     assert!(found.is_time_zone_unknown);
     assert_eq!(found.time_zone_conflict.unwrap(), "a role has Asia/Tokyo, but the tenant would get UTC");
+
+    let dump = open("CREATE TABLE t ();".to_owned(), None).unwrap();
+    let dump = Dump { time_zone: Some(("localtime".to_owned(), false)), ..dump };
+    let found = Properties::of(&dump, None, &[]);
+    assert!(found.settings.is_empty() && found.profile.zone_obstacle().is_some(), "{found:?}");
+    let named = [("timezone".to_owned(), "Asia/Tokyo".to_owned())];
+    assert_eq!(Properties::of(&dump, None, &named).profile.zone_obstacle(), None);
+    assert_eq!(found.profile.with_registered(&named.into()).zone_obstacle(), None);
 }
 
 #[test]

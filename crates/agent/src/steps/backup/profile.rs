@@ -78,6 +78,7 @@ pub(super) async fn choose(
     }
     let profile = with_registered(context, profile);
     obstacles.extend(profile::obstacles(server, &tenant.id, &profile).await?);
+    obstacles.extend(profile.zone_obstacle().filter(|_| order.is_arrival));
     obstacles.sort();
     obstacles.dedup();
     if order.refuses_obstacles && !obstacles.is_empty() {

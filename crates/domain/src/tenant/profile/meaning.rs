@@ -30,6 +30,11 @@ pub fn is_default(name: &str, value: &str) -> bool {
     COMPARED.into_iter().any(|(known, default)| known == name && is_same(name, value, default))
 }
 
+/// Whether this time zone stands for that of whichever machine the server runs on.
+pub fn is_zone_of_machine(zone: &str) -> bool {
+    zone.eq_ignore_ascii_case("localtime")
+}
+
 /// Whether two texts are spellings of one value.
 pub fn is_same(name: &str, one: &str, other: &str) -> bool {
     one == other || normalized(name, one) == normalized(name, other)

@@ -92,6 +92,16 @@ impl Profile {
         self.own(MONEY).or(self.inherited.get(MONEY).map(String::as_str))
     }
 
+    /// Why the time zone may change on another server, although its name stays.
+    pub fn zone_obstacle(&self) -> Option<String> {
+        let zone = self.own("timezone").or(self.inherited.get("timezone").map(String::as_str))?;
+        meaning::is_zone_of_machine(zone).then(|| {
+            "the time zone may change, because 'localtime' is each machine's own; name the zone with \
+             --database-setting timezone=ZONE, in `reeve tenant set` or in the import"
+                .to_owned()
+        })
+    }
+
     /// Adds the settings that the registry has for the tenant and its channel, which may be newer than the profile.
     pub fn with_registered(mut self, registered: &DatabaseSettings) -> Profile {
         for (name, value) in registered {

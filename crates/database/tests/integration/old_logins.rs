@@ -223,9 +223,10 @@ async fn a_restricted_logins_later_objects_keep_its_privileges() {
     let warning = warning.unwrap();
     assert!(warning.contains("privileges: view public.seen."), "{warning}");
     is_as_before("restored").await;
-    run_as(postgres, "provider", warning.split_once("a superuser runs: ").unwrap().1).await;
-    let given_back = "pg_class WHERE relname = 'seen' AND relowner = 'guest'::regrole AND reloptions IS NULL";
-    assert_eq!(count(postgres, "guest", given_back).await, "1");
+    let remedy = warning.split_once("a superuser runs: ").unwrap().1;
+    let owner = "SELECT relowner::regrole::text FROM pg_class WHERE relname = 'seen' AND reloptions IS NULL";
+    let tried = format!("BEGIN; {remedy}; {owner}; ROLLBACK");
+    assert_eq!(as_role(postgres, "provider", CLINIC, &tried).await.unwrap(), ["guest"]);
 
     let refusal = adoption::seal(server, tenant).await.unwrap_err().to_string();
     assert!(refusal.contains("guest owns") && can_connect(postgres, "guest", CLINIC).await, "{refusal}");

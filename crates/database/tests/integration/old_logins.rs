@@ -218,12 +218,12 @@ async fn a_restricted_logins_later_objects_keep_its_privileges() {
     let objects = ["VIEW shown", "MATERIALIZED VIEW kept", "FUNCTION charts", "TABLE own", "VIEW seen"];
     let load = objects.map(|object| format!("ALTER {object} OWNER TO {tenant}_ddl")).join("; ");
     run_as(postgres, "provider", &format!("{load}; REFRESH MATERIALIZED VIEW kept")).await;
-    let warning =
+    let warnings =
         old_owners::restore(server, tenant, CLINIC, &old_owners::find(server, &entries)).await.unwrap();
-    let warning = warning.unwrap();
+    let [warning, remedy] = warnings.as_slice() else { panic!("{warnings:?}") };
     assert!(warning.contains("privileges: view public.seen."), "{warning}");
     is_as_before("restored").await;
-    let remedy = warning.split_once("a superuser runs: ").unwrap().1;
+    let remedy = remedy.split_once("a superuser runs: ").unwrap().1;
     let owner = "SELECT relowner::regrole::text FROM pg_class WHERE relname = 'seen' AND reloptions IS NULL";
     let tried = format!("BEGIN; {remedy}; {owner}; ROLLBACK");
     assert_eq!(as_role(postgres, "provider", CLINIC, &tried).await.unwrap(), ["guest"]);

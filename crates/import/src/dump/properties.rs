@@ -102,7 +102,7 @@ impl Properties {
                  pass --database-setting timezone=ZONE",
             );
         }
-        // In the profile, this zone is an obstacle that a dry run lists.
+        // The tenant's server may lack this zone, so the load decides about it.
         if found.settings.get("timezone").is_some_and(|zone| meaning::is_zone_of_machine(zone)) {
             found.profile.inherited.extend(found.settings.remove_entry("timezone"));
         }

@@ -32,6 +32,8 @@ const KINDS: [&str; 13] = [
     ROWS_OF_VIEW,
 ];
 const ROWS_OF_VIEW: &str = "MATERIALIZED VIEW DATA";
+/// Each remedy has a line of its own, because an operation keeps only 64 lines of 400 bytes for a step.
+const REMEDIES_MAX: usize = 20;
 /// Undoes the admin session's settings that would keep a view's query from running.
 const AS_IN_USE: &str = "SELECT set_config(name, '', true) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'; \
     SET LOCAL row_security = on";
@@ -57,15 +59,15 @@ pub fn find(server: &Server, entries: &[Entry]) -> Vec<Entry> {
 }
 
 /// Handles the entries from [`find`] in the side database `database`. Returns a warning if an object now behaves
-/// differently. In an adopted database, the warning has the SQL that gives the objects back.
+/// differently. In an adopted database, further warnings have the SQL that gives the objects back.
 pub async fn restore(
     server: &Server,
     tenant: &TenantId,
     database: &str,
     entries: &[Entry],
-) -> Result<Option<String>, Error> {
+) -> Result<Vec<String>, Error> {
     if entries.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let (is_adopted, is_unsealed) = (server.is_adopted(tenant), adopted::is_unsealed(server, tenant).await?);
     let (mut session, mut changed) = (server.control(database).await?, Vec::new());
@@ -86,17 +88,20 @@ pub async fn restore(
             remedies.extend(remedy(entry).filter(|_| owner.is_some()));
         }
     }
-    let advice = match remedies.is_empty() {
-        true => String::new(),
-        false => format!(". To give them back, a superuser runs: {}", remedies.join("; ")),
-    };
-    Ok((!changed.is_empty()).then(|| {
-        format!(
-            "these objects of old logins could not keep their owner's privileges: {}. A view or a function now uses \
-             its caller's, a materialized view is empty, and a rule is left out{advice}",
-            some_names(changed)
-        )
-    }))
+    if changed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut warnings = vec![format!(
+        "these objects of old logins could not keep their owner's privileges: {}. A view or a function now uses its \
+         caller's, a materialized view is empty, and a rule is left out",
+        some_names(changed)
+    )];
+    let shown = remedies.iter().take(REMEDIES_MAX);
+    warnings.extend(shown.map(|sql| format!("to correct that, a superuser runs: {sql}")));
+    if remedies.len() > REMEDIES_MAX {
+        warnings.push(format!("{} more objects need such statements", remedies.len() - REMEDIES_MAX));
+    }
+    Ok(warnings)
 }
 
 /// The statements that undo [`restrict`]. The owner changes first, so that the object never acts as the tenant's owner

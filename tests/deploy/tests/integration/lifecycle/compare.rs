@@ -105,7 +105,8 @@ fn ask(url: &str, questions: &[(Topic, String)]) -> Result<Vec<String>> {
     let asked = |(_, query): &(Topic, String)| {
         format!("\\echo {MARK}\n{query}\n\\if :ERROR\n\\echo error :SQLSTATE\n\\endif\n")
     };
-    let output = psql(url, &questions.iter().map(asked).collect::<String>())?;
+    // PostgreSQL would compile the query about publications, which takes longer than all the rest.
+    let output = psql(url, &format!("SET jit = off;\n{}", questions.iter().map(asked).collect::<String>()))?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     let printed = String::from_utf8(output.stdout)?;
     let answers: Vec<_> = printed.split(MARK).skip(1).map(|lines| lines.trim().replace('\n', "  ")).collect();

@@ -49,7 +49,7 @@ pub use self::logins::{
 };
 pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
-pub use self::restore::{prepare_swap, recorded_profile};
+pub use self::restore::{prepare_swap, recorded_profile, repeat_revocations};
 pub use self::review::{Request, Review, review};
 pub use self::session_counts::{SessionCounts, session_counts};
 pub(crate) use self::settings::record_settings;

@@ -1,15 +1,24 @@
 //! Gives a restored database the grants that the adopted one has outside its dump, so that the old logins work as before.
 
 use reeve_domain::TenantId;
+use reeve_domain::consequence::some_names;
 use reeve_domain::tenant::profile::Profile;
+use sqlx::Connection;
 
 use super::apply::Editor;
+use super::logins::enlist;
 use super::objects::{Access, DATABASE_KEY, Kind, Object, defaults_of, set_defaults};
 use super::record::Record;
 use super::take_over::survey;
 use crate::error::Error;
 use crate::progress::Progress;
+use crate::publications::execute;
 use crate::server::Server;
+
+const OLD_GRANTS: &str = include_str!("old_grants.sql");
+const DENIED_GRANTS: &str = include_str!("denied_grants.sql");
+/// A missing file, an I/O error, and a corrupt table or index. These must not prevent a restore.
+const DAMAGED: [&str; 4] = ["58P01", "58030", "XX001", "XX002"];
 
 /// The profile that the tenant's database had when it was adopted. `None` unless it is adopted.
 pub async fn recorded_profile(server: &Server, tenant: &TenantId) -> Result<Option<Profile>, Error> {
@@ -18,6 +27,10 @@ pub async fn recorded_profile(server: &Server, tenant: &TenantId) -> Result<Opti
 
 /// Prepares the database `incoming` to take the adopted database's place. `CONNECT` is left to `admission`.
 pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) -> Result<(), Error> {
+    if server.is_adopted(tenant) {
+        // A grant on the live database would stay behind with it.
+        enlist(server, tenant).await?;
+    }
     let Some(record) = read(server, tenant).await? else {
         return Ok(());
     };
@@ -50,6 +63,38 @@ pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) ->
     statements.extend(super::old_tool::share_new_objects(renaming, &found));
     editor.run("the default privileges", &statements).await?;
     editor.run("the history table", &super::old_tool::add_triggers(&record, &objects)).await
+}
+
+/// Revokes in the restored database `incoming` each privilege on a table or a column that reaches an old login, and that
+/// the live database denies. Returns a warning that names them.
+pub async fn repeat_revocations(
+    server: &Server,
+    tenant: &TenantId,
+    incoming: &str,
+) -> Result<Option<String>, Error> {
+    if !server.is_adopted(tenant) {
+        return Ok(None);
+    }
+    let mut restored = server.control(incoming).await?;
+    let grants: String = sqlx::query_scalar(server.fill(OLD_GRANTS)).fetch_one(&mut restored).await?;
+    let mut live = server.control(&server.database(tenant)).await?;
+    let denied = sqlx::query_as(DENIED_GRANTS).bind(grants).fetch_all(&mut live).await;
+    let denied: Vec<(String, String)> = match denied.map_err(Error::from) {
+        Err(error) if DAMAGED.contains(&error.code()) => {
+            return Ok(Some(format!(
+                "the privileges are the backup's, because the live ones cannot be read: {error}"
+            )));
+        }
+        result => result?,
+    };
+    let _ = live.close().await;
+    let (names, statements): (Vec<String>, Vec<String>) = denied.into_iter().unzip();
+    for statement in statements {
+        execute(&mut restored, statement).await?;
+    }
+    let _ = restored.close().await;
+    let warning = format!("revoked, as in the replaced database: {}", some_names(&names));
+    Ok((!names.is_empty()).then(|| warning.replace(char::is_control, "?")))
 }
 
 async fn read(server: &Server, tenant: &TenantId) -> Result<Option<Record>, Error> {

@@ -88,6 +88,11 @@ impl<'a> SideDatabase<'a> {
         self.name
     }
 
+    /// Whether this was the tenant's database until a swap replaced it.
+    pub fn was_replaced(&self) -> bool {
+        self.name.starts_with(&format!("{}_old_", self.tenant))
+    }
+
     /// Drops the database if it exists, even if sessions are connected.
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
@@ -168,8 +173,7 @@ impl<'a> SideDatabase<'a> {
     pub async fn is_ready(&self) -> Result<bool, Error> {
         let comment = provision::comment(self.server, self.name).await?;
         // An adopted database keeps its own comment. It was complete when a restore replaced it.
-        let was_adopted =
-            self.server.is_adopted(self.tenant) && self.name.starts_with(&format!("{}_old_", self.tenant));
+        let was_adopted = self.server.is_adopted(self.tenant) && self.was_replaced();
         if was_adopted && comment.as_deref() != Some(PLACEHOLDER) {
             return provision::has_database(self.server, self.name).await;
         }

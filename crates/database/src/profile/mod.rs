@@ -20,7 +20,7 @@ use reeve_domain::tenant::profile::{Locale, Profile, Setting, meaning};
 
 pub(crate) use self::catalog::read as of_any_database;
 pub use self::compare::differences;
-pub use self::extras::follow_files;
+pub use self::extras::{PublicationChanges, publications_of, publish_as_live};
 pub use self::locale::missing_locales;
 use crate::error::Error;
 use crate::provision::{self, database_settings};

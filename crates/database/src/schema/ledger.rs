@@ -93,6 +93,11 @@ impl Ledger {
         self.of(STARTED).next().map(|entry| entry.name.as_str())
     }
 
+    /// The names of the applied versions, whether or not the channel has them.
+    pub(super) fn version_names(&self) -> Vec<String> {
+        self.of(kind_name(Kind::Version)).map(|entry| entry.name.clone()).collect()
+    }
+
     /// The database's version, after checking that its applied files match the channel's.
     pub fn version(&self, versions: &[Migration]) -> Result<usize, Error> {
         Ok(self.versions(versions)?.version() as usize)

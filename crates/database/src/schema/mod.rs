@@ -10,6 +10,7 @@ pub mod checkpoint;
 pub mod data_loss;
 pub mod extensions;
 mod failure;
+pub mod histories;
 pub mod ledger;
 pub mod live;
 pub mod lock_retry;

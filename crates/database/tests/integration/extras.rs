@@ -2,12 +2,12 @@
 
 use reeve_database::isolation::streams::Registered;
 use reeve_database::isolation::{self, AllowedObjects};
+use reeve_database::profile::PublicationChanges;
 use reeve_database::{Server, profile};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::profile::Profile;
 use reeve_domain::tenant::profile::extras::{BuiltInPrivilege, Extras, Publication, PublishedTable};
 
-use crate::adoption::{Case, as_role, channel};
 use crate::fixture::{Account, Postgres, run};
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn a_tenant_keeps_its_extras_and_a_copy_gains_nothing_for_other_roles() {
         assert!(warnings.concat().contains(r#"names lacks "public"."patient""#), "{filter}: {warnings:?}");
     }
 
-    // What was dropped or revoked since does not come back with an undo.
+    // What the profile lacks is dropped or revoked.
     let extras = Extras { origin: wanted.extras.origin.clone(), ..Extras::default() };
     let left = apply(server, &tenant, &Profile { extras, ..Profile::default() }).await;
     assert!(left.publications.is_empty() && left.built_in_privileges.is_empty(), "{left:?}");
@@ -63,21 +63,35 @@ async fn an_ordinary_account_names_the_extras_that_it_cannot_keep() {
     assert_eq!(kept.relation_tablespaces, wanted.extras.relation_tablespaces);
 }
 
-#[tokio::test]
-async fn a_publication_that_migrations_maintain_goes_back_with_the_schema() {
-    let postgres = &Postgres::start(Account::Ordinary).await;
-    let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await.spec.id);
-    let case = Case {
-        before: "CREATE PUBLICATION dbz",
-        after: "ALTER PUBLICATION dbz ADD TABLE patient; CREATE PUBLICATION \"Later\"",
-        ..Case::default()
+#[test]
+fn a_restore_asks_before_it_drops_a_publication_or_publishes_more() {
+    let of = |name: &str, actions: &str, filter: Option<&str>, column: Option<&str>| {
+        let entry = PublishedTable {
+            columns: column.map(|one| [one.to_owned()].into()),
+            filter: filter.map(str::to_owned),
+            ..PublishedTable::default()
+        };
+        let tables = [("fee".to_owned(), entry)].into();
+        vec![Publication {
+            name: name.to_owned(),
+            actions: actions.to_owned(),
+            tables,
+            ..Publication::default()
+        }]
     };
-    as_role(postgres, &format!("{tenant}_ddl"), tenant.as_str(), case.before).await.unwrap();
-    let restored = profile::read_own(server, &tenant, tenant.as_str()).await.unwrap().extras;
-    let named = |name: &str| Publication { name: name.to_owned(), ..Publication::default() };
-    let mut live = Extras { publications: ["by_hand", "dbz", "Later"].map(named).into(), ..restored.clone() };
-    profile::follow_files(server, &tenant, tenant.as_str(), &channel(&case), &mut live).await.unwrap();
-    assert_eq!(live.publications, [named("by_hand"), restored.publications[0].clone()]);
+    let live = of("dwh", "insert", Some("a"), Some("id"));
+    // The numbers of obstacles and of warnings.
+    for (why, restored, expected) in [
+        ("the same", live.clone(), (0, 0)),
+        ("renamed", of("old", "insert", Some("a"), Some("id")), (2, 0)),
+        ("more actions", of("dwh", "insert, update", Some("a"), Some("id")), (1, 0)),
+        ("no filter", of("dwh", "insert", None, Some("id")), (1, 0)),
+        ("all columns", of("dwh", "insert", Some("a"), None), (1, 0)),
+        ("no table", vec![Publication { tables: Default::default(), ..live[0].clone() }], (0, 1)),
+    ] {
+        let changes = PublicationChanges::between(&live, &restored);
+        assert_eq!((changes.obstacles.len(), changes.warnings.len()), expected, "{why}: {changes:?}");
+    }
 }
 
 /// The isolation findings about publications.

@@ -146,6 +146,7 @@ async fn load_into(
         &of_old_logins,
     )
     .await?;
+    let changed = Box::pin(backup::profile::check_in_place(context, order, side.name())).await?;
     side.mark_ready().await?;
     let mut proof = proof(loaded, &compared, indexes, &differences);
     proof.lines.splice(..0, backup::profile::kept_line(&applied.kept));
@@ -157,6 +158,7 @@ async fn load_into(
     warnings.extend(restricted);
     warnings.extend(wanted.warnings);
     warnings.extend(applied.warnings);
+    warnings.extend(changed);
     Ok(proof.with_warnings(&warnings))
 }
 

@@ -3,15 +3,18 @@
 use std::collections::HashMap;
 
 use reeve_database::backup::archive::Entry;
-use reeve_database::backup::side;
+use reeve_database::backup::side::{self, SideDatabase};
 use reeve_database::identifiers::literal;
-use reeve_database::profile::{self, stored};
+use reeve_database::profile::{self, PublicationChanges, stored};
+use reeve_database::schema::histories;
 use reeve_database::{Error, adoption, roles};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
+use reeve_domain::tenant::profile::extras::Publication;
 use reeve_domain::tenant::profile::{NEEDS_FLAG, OTHER_SETTINGS, Profile, meaning};
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::{LoadDatabase, ProfileOrder};
+use reeve_schema::{Layout, Setup};
 use reeve_storage::backup::Manifest;
 use tracing::warn;
 
@@ -81,14 +84,19 @@ pub(super) async fn choose(
     obstacles.extend(profile.zone_obstacle().filter(|_| order.is_arrival));
     obstacles.sort();
     obstacles.dedup();
+    refuse(&order, &obstacles)?;
+    let prefix = if order.is_trial { NEEDS_FLAG } else { "" };
+    warnings.extend(obstacles.iter().map(|one| format!("{prefix}{one}")));
+    Ok(Wanted { while_loading: profile.for_load(money_format.as_deref()), profile, warnings })
+}
+
+fn refuse(order: &ProfileOrder, obstacles: &[String]) -> Result<(), Error> {
     if order.refuses_obstacles && !obstacles.is_empty() {
         let why =
             format!("{}. To accept that, start again with --allow-other-settings", obstacles.join(". "));
         return Err(Error::permanent(OTHER_SETTINGS, why));
     }
-    let prefix = if order.is_trial { NEEDS_FLAG } else { "" };
-    warnings.extend(obstacles.iter().map(|one| format!("{prefix}{one}")));
-    Ok(Wanted { while_loading: profile.for_load(money_format.as_deref()), profile, warnings })
+    Ok(())
 }
 
 /// For a database that comes from another server or another tenant.
@@ -159,7 +167,7 @@ async fn in_place(
     obstacles.extend(profile::obstacles(context.hosting.server(), tenant, &profile).await?);
     match recorded {
         Some(recorded) if profile.extras.origin.is_none() => profile.extras = recorded.extras,
-        // The swap merges the live publications into these, which also cover the tables that were dropped since.
+        // `follow_live` decides later whether the live publications replace these.
         Some(recorded) => profile.extras.publications = recorded.extras.publications,
         None => {}
     }
@@ -200,19 +208,75 @@ fn with_registered(context: &Context<'_>, profile: Profile) -> Profile {
     }
 }
 
-/// Gives `incoming` the profile that the tenant's database has now. Returns a warning for each setting that it lacks.
-pub(super) async fn carry_over(context: &Context<'_>, incoming: &str) -> Result<Vec<String>, Error> {
-    let Some(live) = live(context, &context.tenant.id).await? else {
+/// Ends the load of a restore in place. Fails if `incoming` drops a publication or publishes more than the live database,
+/// unless the order allows that. Returns warnings.
+pub(super) async fn check_in_place(
+    context: &Context<'_>,
+    load: &LoadDatabase,
+    incoming: &str,
+) -> Result<Vec<String>, Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let Some(order) = load.profile.as_ref().filter(|order| !order.is_arrival && !order.is_trial) else {
         return Ok(Vec::new());
     };
-    let mut profile = with_registered(context, live);
-    // A channel that cannot be read must not prevent a restore.
-    if let Ok(channel) = migrate::channel(context).await {
-        let (server, tenant) = (context.hosting.server(), &context.tenant.id);
-        profile::follow_files(server, tenant, incoming, &channel, &mut profile.extras).await?;
+    let Some(live) = live(context, tenant).await?.filter(|live| live.extras.origin.is_some()) else {
+        return Ok(Vec::new());
+    };
+    let warnings = follow_live(context, incoming, &live.extras.publications).await?;
+    let restored = profile::publications_of(server, tenant, incoming).await?;
+    let changes = PublicationChanges::between(&live.extras.publications, &restored);
+    refuse(order, &changes.obstacles)?;
+    Ok([warnings, changes.obstacles, changes.warnings].concat())
+}
+
+/// If both databases have the same migration history, what differs was changed by hand, so `incoming` gets the live
+/// publications and revocations. Otherwise it keeps its own, because the migrations that run again expect them.
+async fn follow_live(
+    context: &Context<'_>,
+    incoming: &str,
+    live: &[Publication],
+) -> Result<Vec<String>, Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let has_publications =
+        !live.is_empty() || !profile::publications_of(server, tenant, incoming).await?.is_empty();
+    if !has_publications && !server.is_adopted(tenant) {
+        return Ok(Vec::new());
     }
-    let applied = profile::apply(context.hosting.server(), &context.tenant.id, incoming, &profile).await?;
-    Ok([applied.obstacles, applied.warnings].concat())
+    // A channel that cannot be read must not prevent a restore. The ledger then decides alone.
+    let setup = match migrate::channel(context).await {
+        Ok(channel) => channel.setup.clone(),
+        Err(_) => Setup::from(Layout::Numbered),
+    };
+    match histories::is_same(server, &setup, &server.database(tenant), incoming).await {
+        Ok(true) => {}
+        Ok(false) => return Ok(Vec::new()),
+        Err(error) => return damaged(context, error).map(|()| Vec::new()),
+    }
+    let mut warnings = profile::publish_as_live(server, tenant, incoming, live).await?;
+    warnings.extend(adoption::repeat_revocations(server, tenant, incoming).await?);
+    Ok(warnings)
+}
+
+/// Gives `incoming` the profile that the tenant's database has now, except that an undo leaves its publications alone.
+/// Returns warnings.
+pub(super) async fn carry_over(
+    context: &Context<'_>,
+    incoming: &SideDatabase<'_>,
+) -> Result<Vec<String>, Error> {
+    let (server, tenant) = (context.hosting.server(), &context.tenant.id);
+    let Some(live) = live(context, tenant).await? else {
+        return Ok(Vec::new());
+    };
+    let (mut profile, mut warnings) = (with_registered(context, live), Vec::new());
+    if profile.extras.origin.is_some() {
+        if !incoming.was_replaced() {
+            // The live database may have changed since the load.
+            warnings = follow_live(context, incoming.name(), &profile.extras.publications).await?;
+        }
+        profile.extras.publications = profile::publications_of(server, tenant, incoming.name()).await?;
+    }
+    let applied = profile::apply(server, tenant, incoming.name(), &profile).await?;
+    Ok([warnings, applied.obstacles, applied.warnings].concat())
 }
 
 /// Gives a database that came with its whole server the values of the lost group. Returns a line for the proof, and the

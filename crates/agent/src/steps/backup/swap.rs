@@ -52,7 +52,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     }
     adoption::prepare_swap(hosting.server(), tenant, incoming.name()).await?;
     let lost_settings = match order.keeps_profile {
-        true => Box::pin(profile::carry_over(context, incoming.name())).await?,
+        true => Box::pin(profile::carry_over(context, &incoming)).await?,
         false => Vec::new(),
     };
     let is_adopted = hosting.server().is_adopted(tenant);

@@ -5,19 +5,18 @@
 //! can lose them.
 
 mod built_in;
+mod changes;
 mod owners;
 mod publications;
 mod tablespaces;
 
-use std::collections::BTreeSet;
-
 use reeve_domain::TenantId;
-use reeve_domain::tenant::profile::extras::{Extras, Origin};
+use reeve_domain::tenant::profile::extras::{Extras, Origin, Publication};
 use sqlx::Connection;
 
+pub use self::changes::PublicationChanges;
 use crate::error::Error;
 use crate::publications::{execute, list, quote_names};
-use crate::schema::Channel;
 use crate::server::Server;
 
 const FILE_MISSING: &str = "58P01";
@@ -62,9 +61,6 @@ pub(super) async fn create_options(server: &Server, extras: &Extras) -> Result<S
 }
 
 /// Gives a side database the extras, except what [`obstacles`] names. Safe to repeat. Returns warnings.
-///
-/// A restore in place must apply the backup's publications after its load, and the live ones before its swap. Only the
-/// backup knows how a table that has been dropped since was published.
 pub(super) async fn apply(
     server: &Server,
     tenant: &TenantId,
@@ -90,38 +86,35 @@ pub(super) async fn apply(
     Ok(warnings)
 }
 
-/// Puts the publications that the channel's files name into `extras` as `database` has them. They belong to its schema
-/// version, because a migration that runs again would fail on what it has published before.
-pub async fn follow_files(
+/// The tenant's publications in one of its databases, which may be closed.
+pub async fn publications_of(
     server: &Server,
     tenant: &TenantId,
     database: &str,
-    channel: &Channel,
-    extras: &mut Extras,
-) -> Result<(), Error> {
-    let mut names = BTreeSet::new();
-    for statement in channel.versions.iter().flat_map(|file| &file.up.statements) {
-        let sql = statement.sql.to_lowercase();
-        let own: Vec<&str> = sql
-            .split(|c: char| c.is_whitespace() || "\";".contains(c))
-            .filter(|word| !word.is_empty())
-            .collect();
-        for run in own.windows(3) {
-            if matches!(run[0], "create" | "alter" | "drop") && run[1] == "publication" {
-                names.insert(run[2].to_owned());
-            }
-        }
-    }
-    if names.is_empty() {
-        return Ok(());
-    }
+) -> Result<Vec<Publication>, Error> {
     let mut session = server.control_even_if_closed(database).await?;
     quote_names(&mut session).await?;
-    let own = list(server, &mut session, tenant).await?;
+    // Printing a row filter locks its table.
+    execute(&mut session, "SET lock_timeout = '10s'".to_owned()).await?;
+    let found = list(server, &mut session, tenant).await?;
     let _ = session.close().await;
-    extras.publications.retain(|one| !names.contains(&one.name.to_lowercase()));
-    extras.publications.extend(own.into_iter().filter(|one| names.contains(&one.name.to_lowercase())));
-    Ok(())
+    Ok(found)
+}
+
+/// Gives a restored database the publications of the live one. Returns warnings.
+///
+/// It must have the backup's before, because only the backup knows how a table that was dropped since was published.
+pub async fn publish_as_live(
+    server: &Server,
+    tenant: &TenantId,
+    database: &str,
+    live: &[Publication],
+) -> Result<Vec<String>, Error> {
+    let mut session = server.control(database).await?;
+    quote_names(&mut session).await?;
+    let warnings = publications::apply(server, &mut session, tenant, live, true).await?;
+    let _ = session.close().await;
+    Ok(warnings)
 }
 
 /// Whether the live database is lost or damaged. That must not prevent its restore.

@@ -6,7 +6,7 @@ use reeve_local::provider::Provider;
 
 use super::team::{APP, Team};
 use crate::external::life_cycle::write;
-use crate::external::{External, OWN_GROUP, Options, PATIENT};
+use crate::external::{Channel, External, OWN_GROUP, Options, PATIENT};
 
 const DATABASE: &str = "clinic";
 const PUBLISHED: &str = "SELECT string_agg(concat_ws(' ', pubname, tablename, rowfilter), ', ' ORDER BY pubname) \
@@ -15,6 +15,8 @@ const TABLES: &str = "everything patient, some_rows patient (id > 0)";
 const OF_THE_SERVER: &str = "SELECT (SELECT pubowner::regrole FROM pg_publication WHERE pubname = 'some_rows'), \
     has_table_privilege('pooler', 'pg_authid', 'SELECT'), \
     (SELECT spcname FROM pg_tablespace t JOIN pg_database ON dattablespace = t.oid WHERE datname = current_database())";
+const RESTORE: &str = "restore hue --backup latest --confirm hue";
+const UNDO: &str = "restore undo hue --confirm hue";
 const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'";
 const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')";
 
@@ -51,7 +53,7 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     )
     .await?;
 
-    let (restore, lost) = ("restore hue --backup latest --confirm hue", ["slot feed of hue", "--drop-slots"]);
+    let (restore, lost) = (RESTORE, ["slot feed of hue", "--drop-slots"]);
     app.expect(&format!("{restore} --dry-run"), 0, &lost)?;
     for command in [restore, "tenant delete hue --confirm hue"] {
         app.expect(command, 4, &lost)?;
@@ -71,6 +73,8 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
         .await?;
     team.run(APP, DATABASE, "DROP TABLE ward").await?;
     app.expect("restore discard hue --confirm hue", 0, &[])?;
+    changes_by_hand_survive_a_restore(&app, provider).await?;
+    publications_go_back_with_the_history(&app, provider).await?;
 
     provider.sql(DATABASE, CREATE_SLOT).await?;
     app.expect("tenant seal hue --force", 0, &["1 sealed"])?;
@@ -89,6 +93,42 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     app.expect("isolation scan hue", 0, &[])?;
     drop(app);
     external.fleet.shutdown().await
+}
+
+async fn changes_by_hand_survive_a_restore(app: &Channel<'_>, provider: &Provider) -> Result<()> {
+    let team = Team(provider);
+    team.run(APP, DATABASE, "ALTER PUBLICATION some_rows DROP TABLE patient").await?;
+    team.run(APP, DATABASE, "REVOKE SELECT ON patient FROM feed; GRANT SELECT (id) ON patient TO feed")
+        .await?;
+    for (late, command) in [("late_bi", RESTORE), ("later_bi", UNDO)] {
+        team.create_login(late).await?;
+        provider.sql("postgres", &format!("GRANT CONNECT ON DATABASE {DATABASE} TO {late}")).await?;
+        app.expect(command, 0, &[])?;
+        team.expect(late, DATABASE, "SELECT 1", "1").await?;
+        expect(provider, DATABASE, PUBLISHED, "everything patient").await?;
+        team.expect("feed", DATABASE, "SELECT count(id) FROM patient", "1").await?;
+        team.expect("feed", DATABASE, "SELECT has_column_privilege('patient', 'name', 'SELECT')", "false")
+            .await?;
+    }
+    app.expect("restore discard hue --confirm hue", 0, &[])?;
+    let as_before =
+        "GRANT SELECT ON patient TO feed; ALTER PUBLICATION some_rows ADD TABLE patient WHERE (id > 0)";
+    team.run(APP, DATABASE, as_before).await
+}
+
+async fn publications_go_back_with_the_history(app: &Channel<'_>, provider: &Provider) -> Result<()> {
+    // What a migration leaves that the registry does not know of.
+    let migration = "ALTER PUBLICATION some_rows RENAME TO thin; \
+        INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) VALUES ('version', 2, 'rename', '')";
+    provider.sql(DATABASE, migration).await?;
+    app.expect(RESTORE, 8, &["thin would be dropped", "some_rows would publish more"])?;
+    app.expect(&format!("{RESTORE} --allow-other-settings"), 0, &[])?;
+    expect(provider, DATABASE, PUBLISHED, TABLES).await?;
+    app.expect(UNDO, 0, &[])?;
+    expect(provider, DATABASE, PUBLISHED, "everything patient, thin patient (id > 0)").await?;
+    app.expect("restore discard hue --confirm hue", 0, &[])?;
+    let back = "ALTER PUBLICATION thin RENAME TO some_rows; DELETE FROM _reeve.schema_migrations WHERE name = 'rename'";
+    provider.sql(DATABASE, back).await.map(drop)
 }
 
 async fn expect(provider: &Provider, database: &str, query: &str, expected: &str) -> Result<()> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
 use reeve_domain::machine::operation::plan::Order;
-use reeve_domain::machine::operation::{DesiredChange, Direction, Outcome, Progress, Report};
+use reeve_domain::machine::operation::{DesiredChange, Direction, Goal, Outcome, Progress, Report};
 use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::{Channel, Support};
 use reeve_domain::tenant::profile::arrival;
@@ -52,6 +52,12 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
             if arrival::is_placeholder(state, operation, from) {
                 spec.locale.clear();
                 spec.database_settings.clear();
+            }
+            // A migration adds the settings that the database lacks. An adopted database has had all of its own, so its
+            // administrator has reset any that it lacks.
+            if adopted.is_some() && matches!(from.goal, Goal::ChangeSchema | Goal::RunCommand) {
+                let pushed = state.schemas.get(&tenant.schema.channel);
+                spec.database_settings = pushed.map(|channel| channel_settings(channel)).unwrap_or_default();
             }
             v1::TenantSpec {
                 adopted_database: adopted.map(|adopted| adopted.database.clone()).unwrap_or_default(),

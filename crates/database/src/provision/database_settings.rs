@@ -7,7 +7,7 @@
 //! The list also has the settings that came with the tenant's profile. The registry may not know them; see `profile`.
 //!
 //! An adopted database came with settings of its own, which that comment lists too. Reeve never changes or resets
-//! them. It only adds the settings that are missing.
+//! them. It only adds the settings that the database has never had.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{DatabaseSettings, check};
@@ -224,8 +224,8 @@ pub fn list(tenant: &TenantId, database: &str) -> Statement {
     )
 }
 
-/// Sets only the settings that the database lacks. A setting that is already listed gets the listed value, so that a
-/// side database agrees with the adopted one.
+/// Sets only the settings that the database lacks. If the adopted database lacks a listed one, its administrator has
+/// reset it, and it stays so. A side database gets the listed value.
 async fn add_missing(
     server: &Server,
     tenant: &TenantId,
@@ -236,7 +236,11 @@ async fn add_missing(
     let current = read(server, CURRENT, database).await?;
     let listed = read(server, LISTED, tenant.as_str()).await?;
     let (mut statements, mut unlisted) = (Vec::new(), Vec::new());
+    let is_own = database == server.database(tenant);
     for (name, value) in settings.iter().filter(|(name, _)| !current.contains_key(*name)) {
+        if is_own && listed.contains_key(name) && name != SHARED_LARGE_OBJECTS {
+            continue;
+        }
         statements.push(set(database, name, listed.get(name).unwrap_or(value)));
         if !listed.contains_key(name) {
             unlisted.push(name.as_str());

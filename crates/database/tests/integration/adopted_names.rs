@@ -87,6 +87,9 @@ async fn an_adopted_database_keeps_its_settings_and_only_a_deletion_drops_it() {
     database_settings::catch_up(server, &tenant.spec).await.unwrap();
     let settings = "SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = 0";
     assert_eq!(query(postgres, "postgres", settings).await, ["work_mem=8MB", "jit=off"]);
+    postgres.as_operator(&format!("ALTER DATABASE {name} RESET jit")).await;
+    database_settings::catch_up(server, &tenant.spec).await.unwrap();
+    assert_eq!(query(postgres, "postgres", settings).await, ["work_mem=8MB"]);
     assert_eq!(findings(postgres, id).await, [""; 0]);
     assert_eq!(provision::drop_database(server, id).await.unwrap_err().code(), provision::ADOPTED);
 

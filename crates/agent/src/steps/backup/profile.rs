@@ -76,7 +76,12 @@ pub(super) async fn choose(
         );
         profile.settings.retain(|one| !one.is_custom());
     }
-    let profile = with_registered(context, profile);
+    // The registry may still have a setting that an adopted database's administrator has reset. It is newer only if the
+    // tenant has left that database since the backup, as one has that is restored in place or has lost its group.
+    let profile = match profile.is_adopted && order.is_arrival && !order.source_settings_are_newer {
+        true => profile.with_registered(&DatabaseSettings::new()),
+        false => with_registered(context, profile),
+    };
     obstacles.extend(profile::obstacles(server, &tenant.id, &profile).await?);
     obstacles.extend(profile.zone_obstacle().filter(|_| order.is_arrival));
     obstacles.sort();

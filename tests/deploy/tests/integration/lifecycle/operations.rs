@@ -16,6 +16,8 @@ use crate::fixture::loss::back_up;
 
 /// The server's administrator gives a database this setting after its adoption.
 const LATER_SETTING: &str = "bytea_output=escape";
+/// The administrator also resets this one, which the registry has recorded at the adoption.
+const RESET_SETTING: &str = "intervalstyle";
 
 impl Subject {
     /// Performs operations until the sequence ends, fails or reaches a barrier.
@@ -56,6 +58,8 @@ impl Subject {
                 reeve(format!("tenant adopt {name} --channel {name}"))?;
                 fleet.external.set(&name, LATER_SETTING)?;
                 fleet.twins.set(&name, LATER_SETTING)?;
+                fleet.external.reset(&name, RESET_SETTING)?;
+                fleet.twins.reset(&name, RESET_SETTING)?;
             }
             Import | ImportFollowing => {
                 let (zone, follow) = if operation == Import { (second, "") } else { (first, " --follow") };

@@ -98,6 +98,10 @@ impl Server {
         self.administer("postgres", &alter(database, setting))
     }
 
+    pub fn reset(&self, database: &str, name: &str) -> Result<()> {
+        self.administer("postgres", &format!("ALTER DATABASE {database} RESET {name};"))
+    }
+
     /// Gives a twin the contents that these changes lead to.
     pub fn rebuild(&self, database: &str, origin: Origin, changes: &[Change]) -> Result<()> {
         self.administer(database, &format!("DROP OWNED BY {OWNER};\n{}", replay(origin, changes)))

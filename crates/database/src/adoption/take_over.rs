@@ -3,7 +3,6 @@
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_schema::Grants;
-use reeve_schema::roles::TENANT;
 use sqlx::{Connection, PgConnection};
 
 use super::REFUSED;
@@ -236,7 +235,6 @@ pub(super) fn states_grants(
     objects: &[Object],
     channel: &Channel,
 ) -> bool {
-    let mut files = channel.versions.iter().chain(&channel.repeatables).flat_map(|file| &file.up.statements);
     let (gains, history) =
         (Gains::new(renaming, survey), channel.setup.history_names().map(|(_, table)| table));
     let mut tables = objects
@@ -244,7 +242,7 @@ pub(super) fn states_grants(
         .filter(|one| one.kind == Kind::Table && !one.is_partition && Some(&*one.short_name) != history);
     renaming.follows_application
         && (has_default(&renaming.forward_defaults(objects), &renaming.group())
-            || files.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT "))
+            || channel.grants_to_mapped_role()
             || tables.any(|table| gains.is_restricted_on(table)))
 }
 

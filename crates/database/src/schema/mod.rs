@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
+use reeve_schema::roles::TENANT;
 use reeve_schema::squash::Baseline;
 use reeve_schema::{Grants, Layout, Migration, RoutineGrants, Script, Setup, callbacks, history, unfinished};
 
@@ -103,6 +104,12 @@ impl Channel {
                     .split(|c: char| !c.is_alphanumeric() && c != '_')
                     .any(|word| word.eq_ignore_ascii_case("revoke"))
             })
+    }
+
+    /// Whether a migration grants privileges to a role that the channel maps.
+    pub(crate) fn grants_to_mapped_role(&self) -> bool {
+        let mut all = self.versions.iter().chain(&self.repeatables).flat_map(|file| &file.up.statements);
+        all.any(|one| one.sql.contains(TENANT) && one.sql.to_ascii_uppercase().contains("GRANT "))
     }
 
     /// Prepares the files to run. Inserts Flyway's callbacks at the points where they must run. Also marks a file's

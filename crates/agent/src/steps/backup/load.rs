@@ -189,8 +189,7 @@ async fn prepare_for_use(
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
     let grants =
-        restore::imported::prepare(context.hosting.server(), tenant, &channel.setup, session, entries)
-            .await?;
+        restore::imported::prepare(context.hosting.server(), tenant, &channel, session, entries).await?;
     let of_files = match grants.dump_decides {
         true => Vec::new(),
         false => file_privileges::find(context, &channel, session, differences).await?,

@@ -33,6 +33,7 @@ async fn access_rules_in_migration_files_take_effect() -> Result<()> {
         default_grants_open_nothing_that_is_closed(&fleet).await.context("default grants"),
         a_push_stops_at_what_default_grants_would_open(&fleet).await.context("the review"),
         revoked_in_an_import(&fleet).await.context("an import"),
+        an_import_keeps_explicit_grants(&fleet).await.context("later tables of an import"),
         only_stated_grants(&fleet).await.context("stated grants"),
         older_tenants_wait_for_an_operator(&fleet).await.context("an older tenant"),
         no_row_is_missed(&fleet).await.context("forced row security"),
@@ -162,6 +163,23 @@ async fn revoked_in_an_import(fleet: &Fleet) -> Result<()> {
     let path = app.as_application("path-2", "SHOW search_path").await?;
     ensure!(path.starts_with("s,"), "{path}");
     app.expect("isolation scan path-2", 0, &[]).map(drop)
+}
+
+/// Later tables get automatic grants only if the source's application could use every table.
+async fn an_import_keeps_explicit_grants(fleet: &Fleet) -> Result<()> {
+    let app = Channel::unpushed(fleet, "later").await?;
+    let table = "CREATE TABLE public.a (id int);\n";
+    let [narrow, wide] =
+        ["SELECT", "ALL"].map(|what| format!("{table}GRANT {what} ON TABLE public.a TO app;\n"));
+    let files = [("1_a.sql", table), (".narrow.sql", narrow.as_str()), (".wide.sql", wide.as_str())];
+    app.push_with(&files, "--role app=application --no-trial", 0, &[])?;
+    for slug in ["narrow", "wide"] {
+        let import = format!("tenant import {slug} --region vn --channel later --schema-version 1");
+        app.expect(&format!("{import} --from {}/.{slug}.sql", app.folder()), 0, &[])?;
+    }
+    app.roll_out(&[("2_b.sql", "CREATE TABLE b (id int);")], "--no-trial", 0, &[])?;
+    app.expect_sql("narrow", PRIVILEGES, "a=S b=").await?;
+    app.expect_sql("wide", PRIVILEGES, "a=SIUD b=SIUD").await
 }
 
 async fn only_stated_grants(fleet: &Fleet) -> Result<()> {

@@ -4,6 +4,9 @@
 //! to such a role, the imported database gets the dump's grants. Otherwise it gets the grants in the channel's
 //! migration files. For example, if those files make a table append-only, the table is also append-only in the
 //! imported tenant.
+//!
+//! With the dump's grants, later tables follow the rule of an adoption (`adoption::take_over::states_grants`): they get
+//! no automatic grants if the team chooses the application's privileges itself.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +24,7 @@ use crate::backup::archive::Entry;
 use crate::backup::differences::Differences;
 use crate::error::Error;
 use crate::identifiers::quoted;
-use crate::schema::privileges;
+use crate::schema::{Channel, privileges};
 use crate::server::Server;
 
 /// Revokes Reeve's automatic grants on relations and schemas. This is needed before a dump's grants are applied,
@@ -32,6 +35,13 @@ const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
     WHERE nspowner = current_user::regrole AND nspname NOT IN ('public', '_reeve') LOOP \
     EXECUTE format('REVOKE ALL ON %s FROM %I', one, left(current_database(), 14)); END LOOP; END $reeve$";
 
+/// Ends the automatic grants on later relations and schemas. Those on routines and types stay, because they take the
+/// place of PostgreSQL's own grants to `PUBLIC`.
+const END_AUTOMATIC: &str = "DO $reeve$ DECLARE kind text; BEGIN FOREACH kind IN ARRAY '{TABLES,SEQUENCES,SCHEMAS}'::text[] LOOP \
+    EXECUTE format('ALTER DEFAULT PRIVILEGES REVOKE ALL ON %s FROM %I', kind, left(current_database(), 14)); \
+    END LOOP; END $reeve$";
+const RESUME_AUTOMATIC: &str = include_str!("resume_automatic.sql");
+
 /// The privileges to grant in an imported database.
 pub struct Grants {
     /// Whether the dump's grants determine the application's privileges. If false, the caller must pass the grants
@@ -39,16 +49,19 @@ pub struct Grants {
     pub dump_decides: bool,
     ownership: Vec<String>,
     of_dump: Vec<Mapped>,
+    /// Runs after the dump's grants.
+    resume_automatic: Option<String>,
 }
 
 /// Sets up Reeve's automatic privileges, and reads the dump's grants.
 pub async fn prepare(
     server: &Server,
     tenant: &TenantId,
-    setup: &Setup,
+    channel: &Channel,
     session: &mut PgConnection,
     entries: &[Entry],
 ) -> Result<Grants, Error> {
+    let setup = &channel.setup;
     // Reeve uses the comment on the schema `_reeve` to record which automatic grants it has made. An exported dump
     // has that comment but not the grants, so remove the comment.
     attempt(session, format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL")).await?;
@@ -67,7 +80,7 @@ pub async fn prepare(
     let mut statements: Vec<String> =
         entries.iter().filter_map(|entry| give_to_application(entry, setup, roles.clone())).collect();
     if dump_decides {
-        statements.push(REVOKE_AUTOMATIC.to_owned());
+        statements.extend([REVOKE_AUTOMATIC, END_AUTOMATIC].map(str::to_owned));
         // Schemas and materialized views that the application owned now belong to the owner role. Grant the application
         // access to them.
         let owned = entries.iter().filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
@@ -79,7 +92,10 @@ pub async fn prepare(
             _ => None,
         }));
     }
-    Ok(Grants { dump_decides, ownership: statements, of_dump })
+    let is_stated = setup.grants == Some(reeve_schema::Grants::Stated) || channel.grants_to_mapped_role();
+    let resume_automatic = (dump_decides && !is_stated)
+        .then(|| RESUME_AUTOMATIC.replace("$history", &privileges::history_tables(setup)));
+    Ok(Grants { dump_decides, ownership: statements, of_dump, resume_automatic })
 }
 
 impl Grants {
@@ -92,18 +108,20 @@ impl Grants {
         session: &mut PgConnection,
         differences: &mut Differences,
     ) -> Result<(), Error> {
-        let Grants { dump_decides, ownership: mut statements, of_dump } = self;
+        let Grants { dump_decides, ownership: mut statements, of_dump, resume_automatic } = self;
         statements.extend(of_files);
         statements.extend(of_dump.into_iter().map(|one| {
             // On the source, revoking a routine's privileges from PUBLIC also stopped the application from calling
-            // the routine. Here the application has an automatic grant of its own, so revoke that grant too.
-            let is_routine = one.sql.starts_with("REVOKE ALL ON FUNCTION")
-                || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
+            // the routine. Here the application has an automatic grant of its own, so revoke that grant too. The same
+            // holds for default privileges.
+            let is_routine =
+                one.sql.contains("REVOKE ALL ON FUNCTION") || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
             match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
                 true => format!("{}, {TENANT}", one.sql),
                 false => one.sql,
             }
         }));
+        statements.extend(resume_automatic);
         for sql in statements {
             restored::grant(session, sql.replace(TENANT, tenant.as_str()), "a privilege", differences)
                 .await?;

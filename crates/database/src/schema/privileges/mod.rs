@@ -263,7 +263,7 @@ fn missing(role: &Ident, setup: &Setup) -> String {
 }
 
 /// An SQL array of the history tables' OIDs, with a null for a table that does not exist.
-fn history_tables(setup: &Setup) -> String {
+pub(crate) fn history_tables(setup: &Setup) -> String {
     let tables: Vec<String> =
         setup.history_tables().iter().map(|table| format!("to_regclass({})", literal(table))).collect();
     format!("ARRAY[{}]::oid[]", tables.join(", "))

@@ -6,7 +6,7 @@ use reeve_local::provider::Provider;
 
 use super::team::{APP, Team};
 use crate::external::life_cycle::write;
-use crate::external::{External, OWN_GROUP, Options, PATIENT};
+use crate::external::{External, GROUP, OWN_GROUP, Options, PATIENT};
 
 const DATABASE: &str = "clinic";
 const PUBLISHED: &str = "SELECT string_agg(concat_ws(' ', pubname, tablename, rowfilter), ', ' ORDER BY pubname) \
@@ -70,6 +70,8 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     expect(provider, DATABASE, "SELECT count(*) FROM pg_publication_tables WHERE tablename = 'ward'", "2")
         .await?;
     team.run(APP, DATABASE, "DROP TABLE ward").await?;
+    // The move would also need --accept-backup-loss, but no flag would help.
+    app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 4, &["not sealed"])?;
     app.expect("restore discard hue --confirm hue", 0, &[])?;
 
     provider.sql(DATABASE, CREATE_SLOT).await?;
@@ -82,6 +84,13 @@ async fn publications_are_kept_and_the_loss_of_a_slot_must_be_accepted() -> Resu
     expect(provider, &copy, OF_THE_SERVER, &format!("{copy}_ddl|f|fast")).await?;
 
     let moving = format!("tenant move hue --to {OWN_GROUP}");
+    // An offline move refuses a setting that the target cannot take before it stops the tenant's writes.
+    provider.sql("postgres", &format!("ALTER DATABASE {DATABASE} SET log_lock_waits = on")).await?;
+    for command in [moving.clone(), format!("group drain {GROUP} --to {OWN_GROUP}")] {
+        let refusal = ["log_lock_waits would be lost", "--allow-other-settings"];
+        app.expect(&format!("{command} --offline --drop-slots"), 4, &refusal)?;
+    }
+    provider.sql("postgres", &format!("ALTER DATABASE {DATABASE} RESET log_lock_waits")).await?;
     app.expect(&moving, 4, &lost)?;
     app.expect(&format!("{moving} --drop-slots"), 0, &[])?;
     expect(provider, "postgres", SLOTS, "0").await?;

@@ -209,7 +209,10 @@ async fn propose(
 ) -> Result<Option<v1::Evacuation>, Status> {
     let is_start = matches!(intent.command(), reeve_domain::Command::Backup(Command::Evacuate(_)));
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let intent = slots::add_loss(ctx, call, &permit, intent, validate_only).await;
+    let mut intent = slots::add_loss(ctx, call, &permit, intent, validate_only).await;
+    if !validate_only {
+        intent = moves::try_first(ctx, call, &permit, intent).await?;
+    }
     let outcome = ctx.propose_or_dry_run(call, permit, intent, validate_only);
     let state = outcome.await?.state;
     let found = match validate_only {

@@ -10,10 +10,10 @@ use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::consequence::{Consequence, Kind};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::online::{self, Options, plan, switch};
-use reeve_domain::relocation::{consequences, move_tenant};
+use reeve_domain::relocation::{consequences, evacuation, move_tenant};
 use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Name;
-use reeve_domain::{State, TenantId};
+use reeve_domain::{Answer, State, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::Instant;
@@ -26,8 +26,9 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::api::request::{lookup, parse};
 use crate::api::services::slots;
 use crate::api::services::tenant::operation_of;
+use crate::api::status;
 use crate::controllers;
-use crate::policy::{self, Intent};
+use crate::policy::{self, Intent, Permit};
 
 /// The time limit for fetching the sizes of all databases in a group. A follower asks the leader for each size
 /// separately. If a size is not fetched in time, it is estimated from the tenant's backups.
@@ -68,7 +69,10 @@ pub(super) async fn start(
     });
     let warnings: Vec<String> = warnings.collect();
     let command = intent(Command::Move(order.clone()), key).with_consequences(found);
-    let command = slots::add_loss(ctx, call, &permit, command, wire.validate_only).await;
+    let mut command = slots::add_loss(ctx, call, &permit, command, wire.validate_only).await;
+    if !wire.validate_only {
+        command = try_first(ctx, call, &permit, command).await?;
+    }
     let outcome = ctx.propose_or_dry_run(call, permit.clone(), command, wire.validate_only).await?;
     let (id, _) = operation_of(&outcome)?;
     let Some(operation) = ctx.find_operation(&outcome.state, &id).await? else {
@@ -100,6 +104,52 @@ pub(super) async fn start(
         profiles::review(ctx, call, &outcome.state, route::of_operation(&outcome.state, &operation)).await?;
     }
     Ok(response)
+}
+
+/// Tries a real move, drain or upgrade on a copy of the State, as if the caller had accepted its consequences. Returns a
+/// refusal that no flag lifts, so that the caller is not asked for a flag in vain. If writes may be refused during the
+/// copy, adds what the targets cannot take, which the load would find only after the freeze and the dump.
+pub(super) async fn try_first(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    permit: &Permit,
+    intent: Intent,
+) -> Result<Intent, Status> {
+    let (state, mut permit, mut command) = (ctx.state(), permit.clone(), intent.command().clone());
+    let (options, group) = match &mut command {
+        reeve_domain::Command::Backup(Command::Move(order)) => (&mut order.options, None),
+        reeve_domain::Command::Backup(Command::Evacuate(order)) => match &order.plan {
+            evacuation::Plan::Recover(_) => return Ok(intent),
+            evacuation::Plan::Upgrade(upgrade) if upgrade.trial_only => return Ok(intent),
+            _ => (&mut order.options, Some(order.group.clone())),
+        },
+        _ => return Ok(intent),
+    };
+    *options = for_dry_run(&state, intent.consequences(), *options);
+    let may_be_offline = options.is_none_or(|options| options.allows(Kind::Offline));
+    // The proposal answers a retry, and a caller whom the policies forbid the change.
+    let is_retry = intent.key().is_some_and(|key| state.requests.recall(call.caller.id(), key).is_some());
+    if is_retry || permit.check_policies(&state, call.rpc, intent.command()).is_err() {
+        return Ok(intent);
+    }
+    let (after, applied) = policy::dry_run(permit, Intent::new(command), &state);
+    let routes = match (applied.outcome, group) {
+        (Err(refusal), _) if intent.consequences().iter().any(|one| !call.accepts(one.kind)) => {
+            return Err(status::refused(call.rpc, &refusal, &after));
+        }
+        (Ok(Answer::Operation { operation, .. }), None) => match after.operations.get(&operation) {
+            Some(operation) if may_be_offline || !operation.is_online_move() => {
+                route::of_operation(&after, operation)
+            }
+            _ => Vec::new(),
+        },
+        (Ok(_), Some(group)) if may_be_offline => {
+            let preview = evacuation::preview(&after, controllers::now(&after), &group);
+            preview.map(|preview| route::of_evacuation(&after, &group, &preview)).unwrap_or_default()
+        }
+        _ => Vec::new(),
+    };
+    Ok(intent.with_consequences(profiles::certain(ctx, call, &after, routes).await))
 }
 
 /// Accepts the consequences that the request's options name.

@@ -1,5 +1,5 @@
-//! Lets a dry run list what of the tenants' profiles their targets cannot take. A real call asks no agent, because its
-//! load refuses before it copies a row.
+//! Asks the agents what of the tenants' profiles their targets cannot take. A dry run lists that, and so does a real call
+//! that may stop a tenant's writes. Every load checks again before it copies a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use prost::Message;
 use reeve_domain::State;
+use reeve_domain::consequence::Consequence;
 use reeve_domain::tenant::profile::route::{self, Route};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
@@ -34,7 +35,30 @@ pub(super) async fn review(
     state: &State,
     routes: Vec<Route>,
 ) -> Result<(), Status> {
-    let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
+    call.check_consequences(&find(ctx, state, routes, call.deadline - MARGIN).await, true)
+}
+
+/// The consequences that a real call must accept. A silent agent adds none.
+pub(super) async fn certain(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    state: &State,
+    routes: Vec<Route>,
+) -> Vec<Consequence> {
+    // The proposal needs the other half of the time.
+    let now = Instant::now();
+    let mut found = find(ctx, state, routes, now + call.deadline.saturating_duration_since(now) / 2).await;
+    found.retain(|one| !one.is_advisory);
+    found
+}
+
+async fn find(
+    ctx: &HandlerContext,
+    state: &State,
+    routes: Vec<Route>,
+    deadline: Instant,
+) -> Vec<Consequence> {
+    let until = (Instant::now() + ANSWER_TIMEOUT).min(deadline);
     let mut asked = Vec::new();
     for route in &routes {
         asked.push(check(ctx, state, route, until));
@@ -44,7 +68,7 @@ pub(super) async fn review(
     for (route, obstacles) in routes.iter().zip(&answers) {
         found.extend(route::consequences(state, route, obstacles));
     }
-    call.check_consequences(&found, true)
+    found
 }
 
 async fn check(ctx: &HandlerContext, state: &State, route: &Route, until: Instant) -> Found {

@@ -284,7 +284,8 @@ pub(super) const CODES: &[Row] = &[
     (
         "OTHER_SETTINGS",
         "The server cannot take the tenant's locale, or one of its settings. In an online move, a server's settings may \
-         also have changed since the copy was made. No database was replaced.",
+         also have changed since the copy was made. A restore may also drop a publication, or publish more. No database \
+         was replaced.",
         "Do what the message says, such as installing the locale, and repeat the command. To go on without, add \
          `--allow-other-settings`.",
     ),

@@ -193,6 +193,12 @@ pub(super) const CODES: &[Row] = &[
          finished the file by hand, or `--mark-undone` if you undid it.",
     ),
     (
+        "HISTORY_CHANGED",
+        "Your own migration tool wrote to its history table just before Reeve would have run a file. The file has \
+         not run.",
+        "Nothing. Reeve reads the history again, and goes on.",
+    ),
+    (
         "EXTENSION",
         "A migration needs an extension that is not on the agent's allowlist, is not installed on the \
          server, or cannot be created safely.",

@@ -232,9 +232,11 @@ pub fn without_backup(state: &State, id: &TenantId, skip_backup: bool) -> Option
 }
 
 /// The consequence of deleting a tenant that has replaced databases on its group. The final backup does not hold them.
+/// Databases from an earlier stay on this group do not count: a move has copied their rows, or has asked about them.
 pub fn drops_replaced(state: &State, id: &TenantId) -> Option<Consequence> {
     let tenant = state.tenants.get(id)?;
-    let kept = state.backups.get(id)?.kept.iter();
+    let arrival = restore::window::arrival(state, id);
+    let kept = state.backups.get(id)?.kept.iter().filter(|kept| Some(kept.replaced) > arrival);
     let count = kept.filter(|kept| kept.group == tenant.placement.group && !kept.dropping).count();
     (count > 0).then(|| {
         consequence::Kind::BackupLoss.because(format!(

@@ -1,7 +1,7 @@
 //! Tests that a move has no consequence, such as an outage or another time zone, unless the operator allows it.
 
 use reeve_domain::backup::Command as Backup;
-use reeve_domain::backup::deleted::Undelete;
+use reeve_domain::backup::deleted::{self, Undelete};
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point, Recover, placement};
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
@@ -268,6 +268,17 @@ fn a_move_back_loses_writes_and_is_an_outage_unless_the_tenant_is_suspended() {
     assert_eq!(of(&world), ["data_loss"]);
     world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
     assert_eq!(of(&world), ["data_loss", "other_settings"]);
+}
+
+#[test]
+fn a_deletion_does_not_ask_about_the_database_that_a_move_has_left() {
+    let mut world = archiving();
+    for to in ["vn-2", "vn-1"] {
+        let moving = start_move(&mut world, to, Options::default()).unwrap();
+        assert_eq!(world.finish(&moving), Status::Done);
+    }
+    assert!(world.state.backups[&tenant(1)].kept.iter().any(|kept| kept.group == name("vn-1")));
+    assert!(deleted::drops_replaced(&world.state, &tenant(1)).is_none());
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{RESOURCE_PREFIX, Store, store};
+use crate::cluster::version::RELEASE_0_5;
 use crate::group::Member;
 use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;
@@ -22,6 +23,7 @@ pub const CAPABILITY: &str = "sync_stores";
 pub const TIMEOUT_MS: u64 = 90_000;
 /// Within this time a new leader receives a heartbeat from every running agent.
 const HEARTBEAT_GRACE_MS: u64 = 10_000;
+const NOT_CAPABLE: &str = "its agent is too old, or has never connected";
 
 /// A check, running or ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +46,13 @@ pub struct Outcome {
     pub skipped: Option<String>,
     /// The members whose markers this member saw.
     pub seen: BTreeSet<Name>,
+}
+
+impl Outcome {
+    /// A member that was left out of the check has seen no marker, not even its own.
+    fn has_marker(&self) -> bool {
+        self.error.is_none() && !(self.skipped.is_some() && self.seen.is_empty())
+    }
 }
 
 /// A member's answer.
@@ -85,9 +94,7 @@ impl Check {
     ) -> Vec<(&'a Name, Verdict)> {
         let verdict = |member: &Member| match self.results.get(&member.name) {
             Some(outcome) => self.verdict_of(&member.name, outcome),
-            None if !is_capable(member) => {
-                Verdict::NotChecked("its agent is too old, or has never connected".to_owned())
-            }
+            None if !is_capable(member) => Verdict::NotChecked(NOT_CAPABLE.to_owned()),
             None if now.millis_since(self.started) >= HEARTBEAT_GRACE_MS
                 && !liveness.hears(&member.name, now) =>
             {
@@ -107,7 +114,7 @@ impl Check {
         }
         let elsewhere = self.results.iter().find(|(other, theirs)| {
             let have_met = outcome.seen.contains(*other) || theirs.seen.contains(member);
-            *other != member && theirs.error.is_none() && !have_met
+            *other != member && outcome.has_marker() && theirs.has_marker() && !have_met
         });
         match (elsewhere, &outcome.skipped) {
             (Some((other, _)), _) => Verdict::Failed(format!(
@@ -129,13 +136,18 @@ pub(crate) fn start(state: &mut State, at: Stamp, order: store::Add) -> Result<C
     let checks = state.store_checks.clone().into_iter();
     state.store_checks = checks.filter(|(_, check)| !check.has_expired(at)).collect();
     let name = store.name.clone();
+    // An agent that connects later would look for markers that the others have deleted by then.
+    let left_out = members(state, &store.region)
+        .filter(|member| state.cluster.version >= RELEASE_0_5 && !is_capable(member));
+    let skipped = Outcome { skipped: Some(NOT_CAPABLE.to_owned()), ..Outcome::default() };
+    let results = left_out.map(|member| (member.name.clone(), skipped.clone())).collect();
     let check = Check {
         // The id includes the timestamp, so that two clusters that share a store do not use the same id.
         id: format!("{}-{}", at.0, state.revision.next().0),
         store,
         copy_of,
         started: at,
-        results: BTreeMap::new(),
+        results,
     };
     state.store_checks.insert(name.clone(), check);
     Ok(changed(&name))

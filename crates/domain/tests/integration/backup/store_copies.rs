@@ -121,6 +121,17 @@ fn a_member_is_not_checked_if_its_agent_is_too_old_sends_no_heartbeats_or_answer
 }
 
 #[test]
+fn an_agent_that_connects_during_a_check_does_not_fail_it() {
+    let mut world = archiving();
+    world.up("vn-1", true);
+    world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
+    world.backup(Command::ReportStoreCheck(answer(&world, "vn-2", &["vn-2"]))).unwrap();
+    announce(&mut world, "vn-1");
+    assert!(!is_asked(&world, "vn-1"), "vn-2 has deleted its marker");
+    assert!(matches!(verdicts(&world, &["vn-1", "vn-2"])[..], [Verdict::NotChecked(_), Verdict::Passed]));
+}
+
+#[test]
 fn only_a_members_first_answer_to_a_check_counts() {
     let mut world = archiving();
     world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();

@@ -203,7 +203,7 @@ install_key_services() {
 }
 run_newest() {
     local bin status=0 none=fail
-    local tests='package(=reeve-agent) | package(=reeve-database) | package(=reeve-cli) & test(/^external::/)'
+    local tests='package(=reeve-agent) | package(=reeve-database) | package(=reeve-system) & test(/^external::/)'
     tests+=' | package(=reeve-deploy) & test(/^lifecycle::(a_few|many)_seeds_/)'
     bin=$(scripts/postgres.sh) || status=$?
     if [ $status = 3 ]; then
@@ -237,7 +237,7 @@ report_coverage() {
     scripts/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
 }
 check_leaks() { judge_leaks || failed+=(secrets); }
-has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|cli|database|deploy)\  ]]; }
+has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|database|deploy|system)\  ]]; }
 
 mkdir -p "$reports" "$failures"
 if $only_failed && [ -z "$(ls -A "$failures")" ]; then

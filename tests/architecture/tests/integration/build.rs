@@ -19,9 +19,10 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn one_crate_is_built_with_the_features_of_the_whole_workspace() {
-    // `reeve-features` exists to enable every feature that the workspace uses. It cannot depend on the architecture
-    // and deploy crates, because they have no library, so select them too.
-    let selected = packages(&["-preeve-features", "-preeve-architecture", "-preeve-deploy"]);
+    // `reeve-features` exists to enable every feature that the workspace uses. It cannot depend on the architecture,
+    // deploy and system crates, because they have no library, so select them too.
+    let selected =
+        packages(&["-preeve-features", "-preeve-architecture", "-preeve-deploy", "-preeve-system"]);
     let whole = packages(&["--workspace"]);
     let missing: Vec<_> = whole.difference(&selected).collect();
     assert!(missing.is_empty(), "add to tests/features/Cargo.toml: {missing:#?}");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 33] = [
+const CRATES: [(&str, &str); 34] = [
     ("crates/types", ""),
     ("crates/domain", "types"),
     ("crates/codec", "domain"),
@@ -43,6 +43,7 @@ const CRATES: [(&str, &str); 33] = [
     ("tests/deploy", ""),
     ("tests/features", ""),
     ("tests/support", ""),
+    ("tests/system", ""),
     ("tests/chaos", "domain pki proto convert client local support"),
     ("tests/interop", "pki proto client local"),
     ("tests/invalid-input", "domain pki proto client local"),

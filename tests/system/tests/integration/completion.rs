@@ -9,9 +9,10 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use crate::fixtures::pty::Terminal;
+use crate::fixtures::reeve_program;
 
 fn reeve(words: &[&str]) -> Result<Output> {
-    let ran = Command::new(env!("CARGO_BIN_EXE_reeve")).args(words).stdin(Stdio::null()).output()?;
+    let ran = Command::new(reeve_program()).args(words).stdin(Stdio::null()).output()?;
     ensure!(ran.status.success(), "{words:?}: {}", String::from_utf8_lossy(&ran.stderr));
     Ok(ran)
 }
@@ -63,7 +64,7 @@ fn each_shell_has_a_script_with_every_noun() -> Result<()> {
             ensure!(script.contains(noun), "{shell} lacks {noun}");
         }
     }
-    let odd = Command::new(env!("CARGO_BIN_EXE_reeve")).args(["completion", "csh"]).output()?;
+    let odd = Command::new(reeve_program()).args(["completion", "csh"]).output()?;
     ensure!(odd.status.code() == Some(2));
     Ok(())
 }
@@ -158,7 +159,7 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
         );
         ensure!(text.contains("EXAMPLES"), "{text}");
     }
-    let odd = Command::new(env!("CARGO_BIN_EXE_reeve")).args(["man", "/proc/none"]).output()?;
+    let odd = Command::new(reeve_program()).args(["man", "/proc/none"]).output()?;
     ensure!(odd.status.code() == Some(1) && String::from_utf8_lossy(&odd.stderr).contains("fix: "));
     Ok(())
 }

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 
 const FOREIGN: &str = "[mine]\nhost=db.example\n";
 
@@ -26,7 +27,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
             return admin.code_and_output(words);
         }
         // `man` and `cluster init` work without a fleet.
-        let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))
+        let ran = Command::new(reeve_program())
             .args(words.split(' '))
             .env("REEVE_CONFIG", tokens.path().join("config.toml"))
             .output()?;

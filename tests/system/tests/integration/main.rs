@@ -1,4 +1,4 @@
-//! Integration tests of the `reeve` command, against real fleets.
+//! System tests: they start real fleets, and use them through the `reeve` command, the client and the console.
 
 mod backups;
 mod cluster;
@@ -10,17 +10,14 @@ mod fleet;
 mod migrations;
 mod online;
 mod recovery;
-#[path = "../../../agent/tests/integration/violations/mod.rs"]
+#[path = "../../../../crates/agent/tests/integration/violations/mod.rs"]
 #[allow(dead_code, reason = "these tests never undo the sample violations")]
 mod seeds;
 mod sign_in;
 
-mod api_coverage;
 mod audit_search;
 mod completion;
 mod dba;
-mod documented_commands;
-mod explain;
 mod file_overwrite;
 mod interactive;
 mod terminal;

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Result, ensure};
 
 use crate::fixtures::pty::Terminal;
+use crate::fixtures::reeve_program;
 
 const LONG: &str = "/somewhere/far/below/the/home/of/somebody/with/a/long/name/client.crt";
 
@@ -17,7 +18,7 @@ fn seen(width: u16, config: &Path, words: &[&str]) -> Result<Vec<String>> {
 }
 
 fn reeve(config: &Path, words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut command = Command::new(reeve_program());
     command
         .args(words)
         .env("REEVE_CONFIG", config)

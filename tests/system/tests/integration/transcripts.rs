@@ -16,6 +16,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, examples_dir, tenants, until};
 use regex::Regex;
 
+use crate::fixtures::reeve_program;
+
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,7 +154,7 @@ impl Shell {
     }
 
     fn ran(&mut self, command: &str) -> Result<(String, String, i32)> {
-        let program = Path::new(env!("CARGO_BIN_EXE_reeve"));
+        let program = reeve_program();
         let beside = program.parent().context("the program has no parent folder")?;
         let dir = self.dir.path().display().to_string();
         let command = command.replace("{op}", &self.operation).replace("{dir}", &dir);
@@ -215,7 +217,7 @@ fn the_transcripts_cover_all_commands_and_formats_and_include_errors() -> Result
         ensure!(failed, "{} has no error", file.display());
         all.push_str(&text);
     }
-    let help = Command::new(env!("CARGO_BIN_EXE_reeve")).arg("--help").output()?;
+    let help = Command::new(reeve_program()).arg("--help").output()?;
     let help = String::from_utf8(help.stdout)?;
     let (tasks, _) = help.split_once("\nOptions").context("no options")?;
     let columns = Regex::new(r"  ([a-z-]+)  +[A-Z]")?;

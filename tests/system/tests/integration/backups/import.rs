@@ -11,7 +11,7 @@ use super::relocate::start_move;
 
 /// The test makes its dumps on this server, and later moves an imported tenant there.
 const OTHER: &str = "eu-1";
-const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/tests/dumps");
+const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/import/tests/dumps");
 const READ_ONLY: &str = "25006";
 const FORBIDDEN: &str = "42501";
 

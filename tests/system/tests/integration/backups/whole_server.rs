@@ -13,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
+use crate::fixtures::reeve_program;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
@@ -168,17 +169,17 @@ fn the_wal_archive_of_release_0_4_is_restored() -> Result<()> {
 
 fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     let folder = open_folder()?;
-    let run = |program: &str, args: &[&str]| {
+    let run = |program: &Path, args: &[&str]| {
         let output = Command::new(program).args(args).current_dir(folder.path()).output()?;
-        ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(output.status.success(), "{program:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };
-    run("tar", &["-xzf", &format!("{RELEASES}/{commit}.tar.gz")])?;
-    run("chmod", &["-R", "a+rX", "store"])?;
+    run("tar".as_ref(), &["-xzf", &format!("{RELEASES}/{commit}.tar.gz")])?;
+    run("chmod".as_ref(), &["-R", "a+rX", "store"])?;
     let time = fs::read_to_string(folder.path().join("time-with-150-rows"))?;
     let command = ["backup", "restore-server", "store", "vn-1", "--root-key", key, "-o", "json"];
     let restore = |flags: &[&str]| -> Result<Value> {
-        Ok(serde_json::from_slice(&run(env!("CARGO_BIN_EXE_reeve"), &[&command, flags].concat())?)?)
+        Ok(serde_json::from_slice(&run(reeve_program(), &[&command, flags].concat())?)?)
     };
     for (flags, rows) in [(&["--out", "last"][..], "170"), (&["--out", "then", "--time", time.trim()], "150")]
     {
@@ -189,7 +190,7 @@ fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     let is_eighth = |file: &&PathBuf| file.to_string_lossy().contains("/000000010000000000000008-");
     let eighth = wal.iter().find(is_eighth).context("no such segment")?;
     fs::rename(eighth, folder.path().join("away"))?;
-    let mut at_gap = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut at_gap = Command::new(reeve_program());
     let at_gap = at_gap.args(command).args(["--out", "gap"]).current_dir(folder.path()).output()?;
     let restored: Value = serde_json::from_slice(&at_gap.stdout)?;
     ensure!(at_gap.status.code() == Some(10) && restored["wal_missing"] == true, "{at_gap:?}");

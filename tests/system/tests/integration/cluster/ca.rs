@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT, pool};
 
 async fn enroll(fleet: &Fleet, token: &JoinToken) -> Result<TempDir> {
@@ -78,7 +79,7 @@ impl Load {
 
 /// Runs `reeve ca sync` as the identity whose files are in `folder`.
 fn sync(fleet: &Fleet, folder: &TempDir) -> Result<()> {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut command = std::process::Command::new(reeve_program());
     command.args("ca sync --cert client.crt --key client.key --ca root.crt --nodes".split(' '));
     let output = command.arg(fleet.addresses().join(",")).current_dir(folder.path()).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -16,10 +16,10 @@ use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::onboard;
 use crate::fixtures::faketime::Clock;
 use crate::fixtures::guide_steps::{self, Step};
+use crate::fixtures::{SMALL_EHR, reeve_program};
 
 /// The tests in this file run the commands from these sections of the guides.
 pub const SECTIONS: [&str; 2] = [LONG_SHUTDOWN, ADMIN_ACCESS];
@@ -200,7 +200,7 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
     program("reeve-agent")?;
     let clock = Clock::new()?;
     for ahead in [0, 10 * DAY] {
-        let mut dev = Command::new(env!("CARGO_BIN_EXE_reeve"))
+        let mut dev = Command::new(reeve_program())
             .args("dev --nodes 1 --regions vn --tenants 0 --persist fleet".split(' '))
             .current_dir(dir.path())
             .envs(clock.ahead(ahead))
@@ -291,7 +291,7 @@ impl<'a> Site<'a> {
     fn command(&self, words: &str) -> Result<Command> {
         let mut words = words.split_whitespace();
         let mut command = Command::new(match words.next().context("no program")? {
-            "reeve" => PathBuf::from(env!("CARGO_BIN_EXE_reeve")),
+            "reeve" => PathBuf::from(reeve_program()),
             other => program(other)?,
         });
         command

@@ -8,9 +8,11 @@ use flate2::read::GzDecoder;
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, fake_agent, tenants};
 
+use crate::fixtures::reeve_program;
+
 fn reeve(fleet: &Fleet, home: &std::path::Path, words: &[&str]) -> Result<Output> {
     let files = fleet.admin_files();
-    Ok(Command::new(env!("CARGO_BIN_EXE_reeve"))
+    Ok(Command::new(reeve_program())
         .args(words)
         .args(["-o", "json", "--nodes", &fleet.addresses().join(",")])
         .arg("--ca")

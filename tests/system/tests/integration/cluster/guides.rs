@@ -29,7 +29,7 @@ const LEFT_OUT: [(&str, &str); 7] = [
     ("reeve-agent --config agent.toml join", "needs PostgreSQL"),
     (
         "reeve-agent --config agent.toml",
-        "needs PostgreSQL; crates/cli/tests/integration/recovery/agent_records.rs tests an agent's records",
+        "needs PostgreSQL; tests/system/tests/integration/recovery/agent_records.rs tests an agent's records",
     ),
     ("reeve cluster join-token --role service --name kiosk", "needs a tenant, and so PostgreSQL"),
 ];

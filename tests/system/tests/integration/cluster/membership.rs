@@ -10,6 +10,8 @@ use reeve_local::{Fleet, free_ports, until};
 use reeve_proto::error::{Reason, info};
 use serde_json::Value;
 
+use crate::fixtures::reeve_program;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `reeve cluster` as the fleet's admin.
@@ -25,7 +27,7 @@ impl Admin<'_> {
 
     fn command(&self, words: &str) -> Command {
         let files = self.fleet.admin_files();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+        let mut command = Command::new(reeve_program());
         command
             .arg("cluster")
             .args(words.split(' '))

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, until};
 
-use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
+use crate::fixtures::{SMALL_EHR, reeve_program};
 
 const RULE: &str = "\u{feff}forbid (principal, action in Action::\"destroy\", resource)\r\n\
     when { resource.labels.contains(\"env=prod\") } unless { context.approved };\r\n";
@@ -28,7 +28,7 @@ async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
     };
     let as_admin = |words: &str, code, text: &str| expect(admin.code_and_output(words)?, code, text);
     let as_bob = |words: &str, node: &str, code, text: &str| {
-        let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))
+        let ran = Command::new(reeve_program())
             .args(words.split(' '))
             .args(["--nodes", node])
             .env("REEVE_CONFIG", home.path().join("config.toml"))

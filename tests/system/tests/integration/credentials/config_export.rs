@@ -14,8 +14,8 @@ use reeve_local::{Fleet, free_ports, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
+use crate::fixtures::{SMALL_EHR, reeve_program};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// A query that returns the session's user, and whether the connection uses TLS.
@@ -84,7 +84,7 @@ impl ExportFixture<'_> {
 
     /// Builds a `reeve` command that runs as the service `house`.
     fn reeve(&self, words: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+        let mut command = Command::new(reeve_program());
         command
             .args(words.split(' '))
             .args(["--nodes", &self.fleet.addresses().join(",")])

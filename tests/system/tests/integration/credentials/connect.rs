@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fixtures::pty::Terminal;
+use crate::fixtures::reeve_program;
 
 const USES_TLS: &str = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
 
@@ -25,7 +26,7 @@ impl Home {
     }
 
     fn reeve(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+        let mut command = Command::new(reeve_program());
         command
             .args(args)
             .current_dir(self.0.path())

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const PASSWORD: &str = r#"it's a "secret"; #1"#;
@@ -86,7 +87,7 @@ struct Pod<'a> {
 
 impl Pod<'_> {
     async fn start_pool(&self, flags: &[&str]) -> Result<Child> {
-        let pool = Command::new(env!("CARGO_BIN_EXE_reeve"))
+        let pool = Command::new(reeve_program())
             .args(["pool", "--listen", &self.port.to_string()])
             .args(flags)
             .env("REEVE_NODES", self.fleet.addresses().join(","))

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,7 +31,7 @@ impl Person {
 
     /// Returns standard output. If the command fails, the error holds its standard error.
     pub(super) fn run(&self, words: &str) -> Result<String> {
-        let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))
+        let ran = Command::new(reeve_program())
             .args(words.split(' '))
             .current_dir(self.0.path())
             .env("REEVE_CONFIG", self.0.path().join("config.toml"))

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::{GROUP, REGION};
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 
 const VARIABLE: &str = "DB_PASSWORD";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +86,7 @@ impl Site {
     }
 
     fn join_command(&self, name: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+        let mut command = Command::new(reeve_program());
         command.args(["host", "join", &format!("{name}.invitation"), "--dir", name]);
         command.env("REEVE_CONFIG", self.path("config.toml"));
         command

@@ -8,13 +8,14 @@ use reeve_local::Fleet;
 use tokio::process::{Child, Command};
 
 use super::Channel;
+use crate::fixtures::reeve_program;
 
 pub const POOL_PASSWORD: &str = "of-the-pool";
 
 /// The pool enrolls itself, and keeps its identity in `folder`.
 pub fn start_pool(app: &Channel<'_>, fleet: &Fleet, port: u16, folder: &Path) -> Result<Child> {
     let token = app.admin.json("enrollment-token create --name pool", 0)?;
-    let pool = Command::new(env!("CARGO_BIN_EXE_reeve"))
+    let pool = Command::new(reeve_program())
         .args(["pool", "--listen", &port.to_string(), "--set", "query_wait_timeout=3"])
         .env("REEVE_NODES", fleet.addresses().join(","))
         .env("REEVE_IDENTITY", folder.join("identity"))

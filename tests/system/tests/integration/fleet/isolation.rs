@@ -14,6 +14,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 
 use crate::fixtures::admin::{Admin, onboard};
+use crate::fixtures::reeve_program;
 use crate::seeds::{SEEDS, Seed};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -288,7 +289,7 @@ fn a_failed_run_replaces_an_earlier_passing_junit_report() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("walls.xml");
     std::fs::write(&file, "<testsuites name=\"reeve isolation\" failures=\"0\"/>")?;
-    let mut run = std::process::Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut run = std::process::Command::new(reeve_program());
     run.args(["isolation", "test", "--all", "--nodes", "127.0.0.1:1", "--junit"])
         .arg(&file)
         .env("REEVE_CONFIG", folder.path().join("config.toml"));

@@ -13,8 +13,8 @@ use reeve_client::v1::{ErrorReason, Role};
 use reeve_client::{Access, Credentials, Selector};
 use reeve_local::{FaultProxy, Fleet, ProxyMode, free_ports, until};
 
-use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
+use crate::fixtures::{SMALL_EHR, reeve_program};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
@@ -59,7 +59,7 @@ async fn connected_address(service: &reeve_client::Fleet) -> Result<String> {
 }
 
 fn reeve(fleet: &Fleet, home: &Path, words: &str) -> Result<Output> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut command = Command::new(reeve_program());
     command
         .args(words.split(' '))
         .args(["--nodes", &fleet.addresses().join(",")])

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 
-use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
+use crate::fixtures::{SMALL_EHR, reeve_program};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -32,7 +32,7 @@ fn stdout(command: &mut Command) -> Result<String> {
 
 /// Runs `reeve` with the identity of a service. `home` is the folder that holds the service's files.
 pub(super) fn as_service(fleet: &Fleet, home: &Path, words: &str) -> Result<String> {
-    let mut reeve = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut reeve = Command::new(reeve_program());
     reeve.args(["--nodes", &fleet.addresses().join(",")]);
     reeve.args(words.split(' '));
     stdout(reeve.current_dir(home).env("REEVE_CONFIG", home.join("config.toml")))

@@ -6,6 +6,8 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::fixtures::reeve_program;
+
 /// A running `reeve dev`, with its own context file.
 struct Dev {
     child: Child,
@@ -98,7 +100,7 @@ impl Drop for Dev {
 }
 
 fn reeve(folder: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let mut command = Command::new(reeve_program());
     command.env("REEVE_CONFIG", folder.join("config.toml")).env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }

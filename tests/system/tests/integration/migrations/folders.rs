@@ -6,9 +6,9 @@ use reeve_local::Fleet;
 use super::fixture::{Channel, all_of};
 
 const DUMPS: [(&str, &str); 3] = [
-    ("created", include_str!("../../../../schema/tests/dumps/15-create-clean-quoted.sql")),
-    ("sessions", include_str!("../../../../schema/tests/dumps/18-clean-session-authorization.sql")),
-    ("schemas", include_str!("../../../../schema/tests/dumps/18-clean-if-exists-schemas.sql")),
+    ("created", include_str!("../../../../../crates/schema/tests/dumps/15-create-clean-quoted.sql")),
+    ("sessions", include_str!("../../../../../crates/schema/tests/dumps/18-clean-session-authorization.sql")),
+    ("schemas", include_str!("../../../../../crates/schema/tests/dumps/18-clean-if-exists-schemas.sql")),
 ];
 /// A dump with `--clean`, whose extension only a superuser can create or drop.
 const WITHOUT_COMMENTS: &str = "DROP TABLE IF EXISTS public.invoice;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::fixtures::faketime::libfaketime;
+use crate::fixtures::reeve_program;
 
 const RELEASE_0_0: Release = Release { commit: "348cc66", stopped_at: Some(1_798_421_020) };
 const RELEASE_0_1: Release = Release { commit: "32243215", stopped_at: None };
@@ -284,7 +285,7 @@ impl ReleaseData {
     }
 
     pub fn reeve(&self, args: &str) -> Result<Value> {
-        let mut command = self.command(Path::new(env!("CARGO_BIN_EXE_reeve")));
+        let mut command = self.command(reeve_program());
         let output = command.args(args.split(' ')).args(["-o", "json"]).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "reeve {args}: {stderr}");

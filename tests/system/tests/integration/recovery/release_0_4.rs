@@ -1,7 +1,6 @@
 //! Tests that the current build can read the kinds of data that release 0.4 introduced: the records of adopted
 //! databases, and the registry's backups in a store.
 
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 use super::last_release::{RELEASE_0_4, ReleaseData};
 use super::release_0_2::{Sink, check_keys_policies_streams_and_events};
 use super::release_0_3::{check_additions, check_external_group, start_agent, start_server};
+use crate::fixtures::reeve_program;
 
 /// The adopted databases. The second is sealed.
 const DATABASES: [&str; 2] = ["Clinic A", "clinic_b"];
@@ -63,7 +63,7 @@ fn the_store_and_the_recovery_key_are_enough_to_recover() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_4)?;
     // If the test runs as root, PostgreSQL runs as another user, who must read the store.
     ensure!(Command::new("chmod").args(["-R", "a+rX"]).arg(stored.dir.path()).status()?.success());
-    let mut rehearse = stored.command(Path::new(env!("CARGO_BIN_EXE_reeve")));
+    let mut rehearse = stored.command(reeve_program());
     let output = rehearse
         .args("recover store --key-file recovery.key --rehearse --dir . -o json".split(' '))
         .output()?;

@@ -19,6 +19,7 @@ use tokio::process::Command;
 
 use self::fixture::{Browser, CLIENT_SECRET, Provider, TIMEOUT};
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 
 struct World {
     fleet: Fleet,
@@ -82,7 +83,7 @@ impl World {
     }
 
     fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
+        let mut command = Command::new(reeve_program());
         command.args(words.split(' ')).env("REEVE_CONFIG", self.home.path().join("config.toml"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         command

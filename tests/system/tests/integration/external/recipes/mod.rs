@@ -16,6 +16,7 @@ use super::join::Running;
 use super::life_cycle::{expect_names, write};
 use super::{Channel, PATIENT, TIMEOUT};
 use crate::fixtures::admin::Admin;
+use crate::fixtures::reeve_program;
 
 const PASSWORD: &str = "only-for-this-test";
 /// Long enough for several rounds of every periodic check, which run once a second here.
@@ -116,7 +117,7 @@ impl Site<'_> {
         let invited = invite.current_dir(self.dir.path()).output()?;
         ensure!(invited.status.success(), "{invited:?}");
 
-        let mut join = self.command(Path::new(env!("CARGO_BIN_EXE_reeve")))?;
+        let mut join = self.command(reeve_program())?;
         join.args(["host", "join", &format!("{agent}.invitation"), "--dir", agent]);
         let ran = join.env("REEVE_CONFIG", self.path("config.toml")).output()?;
         let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();

@@ -20,6 +20,7 @@ use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::watch_response::Event;
 use reeve_proto::v1::{WatchRequest, WatchResponse};
 use reeve_types::TenantId;
+use reeve_types::backoff;
 use tokio::sync::watch::Sender;
 use tonic::Code;
 
@@ -67,7 +68,7 @@ pub(crate) enum StreamEnd {
 impl Watch {
     /// Watches until the task is dropped.
     pub(crate) async fn run(self) {
-        let mut pause = PAUSE_MIN;
+        let mut short_streams: u32 = 0;
         loop {
             let begun = Instant::now();
             let ended = self.follow().await;
@@ -78,7 +79,8 @@ impl Watch {
             // Always pause before reconnecting, even if there was no error. Otherwise a slow client, which the node
             // disconnects with LAGGED every time, would reconnect in a busy loop. Reset the backoff if the stream
             // lasted a long time.
-            pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
+            short_streams = if begun.elapsed() > PAUSE_MAX { 0 } else { short_streams.saturating_add(1) };
+            let pause = backoff::pause(PAUSE_MIN, PAUSE_MAX, short_streams);
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
         }

@@ -9,7 +9,6 @@ pub mod admission;
 pub mod adoption;
 pub mod advice;
 pub mod agent_schema;
-pub mod backoff;
 pub mod backup;
 pub mod cdc;
 pub mod conninfo;

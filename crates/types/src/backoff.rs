@@ -1,12 +1,28 @@
 //! Exponential backoff: a pause that doubles after each attempt, up to a limit.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// Counts attempts, and decides when the next one is due.
+/// `first`, doubled this many times, but at most `longest`.
+///
+/// The state machine computes stored times from this, so the result must never change.
+pub fn pause(first: Duration, longest: Duration, doublings: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(doublings)).min(longest)
+}
+
+/// Like [`pause`], in milliseconds.
+pub fn pause_ms(first_ms: u64, longest_ms: u64, doublings: u32) -> u64 {
+    pause(Duration::from_millis(first_ms), Duration::from_millis(longest_ms), doublings).as_millis() as u64
+}
+
+/// Between half of `longest` and all of it, so that clients do not all act at the same moment. `chance` is a random
+/// number between 0 and 1.
+pub fn jittered(longest: Duration, chance: f64) -> Duration {
+    longest.mul_f64(0.5 + chance / 2.0)
+}
+
+/// Counts attempts, and decides when the next one is due. Its methods take the `Instant` of `std` or of tokio.
 #[derive(Debug)]
 pub struct Backoff {
     first: Duration,
@@ -27,16 +43,22 @@ impl Backoff {
     }
 
     /// Whether the next attempt is due.
-    pub fn is_due(&self, now: Instant) -> bool {
+    pub fn is_due(&self, now: impl Into<Instant>) -> bool {
+        let now: Instant = now.into();
         self.until.is_none_or(|until| now >= until)
     }
 
-    /// Records an attempt, and returns the pause before the next one.
-    pub fn note(&mut self, now: Instant) -> Duration {
-        let pause = self.first.saturating_mul(2_u32.saturating_pow(self.times));
-        let pause = pause.min(self.longest);
+    /// Counts an attempt, and returns the pause before the next one.
+    pub fn next_pause(&mut self) -> Duration {
+        let doublings = self.times;
+        self.times = doublings.saturating_add(1);
+        pause(self.first, self.longest, doublings)
+    }
+
+    /// Like [`Backoff::next_pause`], and the next attempt is not due until that pause has passed.
+    pub fn note(&mut self, now: impl Into<Instant>) -> Duration {
+        let (now, pause): (Instant, Duration) = (now.into(), self.next_pause());
         self.until = Some(now + pause);
-        self.times = self.times.saturating_add(1);
         pause
     }
 
@@ -64,5 +86,18 @@ mod tests {
         backoff.times = u32::MAX - 1;
         backoff.note(now);
         assert!(backoff.is_due(now + LONGEST));
+    }
+
+    #[test]
+    fn milliseconds_are_exact_for_any_number_of_doublings() {
+        let pauses = [0, 1, 4, 5, 6, 32, 64, u32::MAX].map(|doublings| pause_ms(250, 8_000, doublings));
+        assert_eq!(pauses, [250, 500, 4_000, 8_000, 8_000, 8_000, 8_000, 8_000]);
+        assert_eq!(pause_ms(60_000, 1_000, 0), 1_000, "the limit also applies to the first pause");
+    }
+
+    #[test]
+    fn jitter_takes_off_at_most_half() {
+        let pauses = [0.0, 0.5, 1.0].map(|chance| jittered(Duration::from_secs(4), chance));
+        assert_eq!(pauses, [2, 3, 4].map(Duration::from_secs));
     }
 }

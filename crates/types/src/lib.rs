@@ -1,7 +1,8 @@
-//! The registry's types that a client also needs: ids, validated values, digests and encrypted secrets.
+//! What both the registry and a client need: ids, validated values, digests, encrypted secrets and the backoff.
 //!
 //! Like `reeve-domain`, which re-exports these modules, this crate does no I/O.
 
+pub mod backoff;
 pub mod consequence;
 pub mod digest;
 pub mod ids;

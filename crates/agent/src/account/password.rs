@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reeve_database::Error;
+use reeve_domain::backoff;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -80,7 +81,7 @@ async fn paced(
     }
     let answer = read.await;
     let unchanged = recent.filter(|recent| recent.answer == answer);
-    let pause = unchanged.map_or(PAUSE_MIN, |recent| PAUSE_MAX.min(recent.pause * 2));
+    let pause = unchanged.map_or(PAUSE_MIN, |recent| backoff::pause(recent.pause, PAUSE_MAX, 1));
     *last = Some(VaultRead { secret: secret.clone(), answer: answer.clone(), at: Instant::now(), pause });
     answer
 }

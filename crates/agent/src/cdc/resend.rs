@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use reeve_database::Error;
-use reeve_database::backoff::Backoff;
 use reeve_database::cdc::changes::{Catalog, Changes};
 use reeve_database::cdc::envelope::Batch;
 use reeve_database::cdc::polling::{self, Poller};
 use reeve_database::cdc::{RESEND_SUFFIX, Stop};
+use reeve_domain::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_database::backoff::Backoff;
 use reeve_database::cdc::changes::{Catalog, Changes};
 use reeve_database::cdc::connection::Connection;
 use reeve_database::cdc::envelope::{self, Batch, Origin};
@@ -15,6 +14,7 @@ use reeve_database::cdc::selection::Selection;
 use reeve_database::cdc::slots::{self, STREAMS_MAX};
 use reeve_database::cdc::{RESEND_SUFFIX, Stop, objects};
 use reeve_database::{Error, Server};
+use reeve_domain::backoff::Backoff;
 use reeve_host::streams::FirstSnapshot;
 use reeve_proto::v1::{StreamOrder, StreamRules, StreamState};
 use serde_json::json;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reeve_database::backoff::Backoff;
 use reeve_database::online::server_settings;
 use reeve_database::roles::admin_option;
 use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server, shared};
+use reeve_domain::backoff::Backoff;
 use reeve_host::handle::ServerHealth;
 use sqlx::{Connection, PgConnection};
 use tokio::time::{Instant, timeout};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use reeve_client::grpc::Api;
 use reeve_database::Server;
-use reeve_database::backoff::Backoff;
+use reeve_domain::backoff::Backoff;
 use reeve_host::Mode;
 use reeve_host::desired_logins::DesiredLogins;
 use reeve_host::tasks::Tasks;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_database::Error;
-use reeve_database::backoff::Backoff;
 use reeve_database::identifiers::RoleSuffix;
 use reeve_domain::TenantId;
+use reeve_domain::backoff::Backoff;
 use reeve_host::{Host, disk};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

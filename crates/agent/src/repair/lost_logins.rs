@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_database::Error;
-use reeve_database::backoff::Backoff;
 use reeve_database::identifiers::Ident;
 use reeve_domain::TenantId;
+use reeve_domain::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

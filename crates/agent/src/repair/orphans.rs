@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use reeve_database::backoff::Backoff;
 use reeve_database::isolation::AllowedObjects;
 use reeve_domain::TenantId;
+use reeve_domain::backoff::Backoff;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
-use reeve_database::backoff::Backoff;
+use reeve_domain::backoff::Backoff;
 use reeve_host::pitr::Pitr;
 use reeve_host::{Mode, store};
 use reeve_proto::v1::{BackupRef, StoreCopyOrder, StoreCopyReport};

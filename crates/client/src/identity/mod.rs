@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use reeve_pki::{Credentials, KeyRequest, Kind, bundle};
 use reeve_proto::v1::{CheckCertificateRequest, RenewCertificateRequest};
+use reeve_types::backoff::jittered;
 use tonic::Request;
 
 pub use self::files::IdentityFiles;
@@ -90,7 +91,8 @@ async fn follow_ca(
                 false
             }
         };
-        pause = jittered(interval);
+        // The jitter keeps services that were enrolled together from always calling the registry at the same time.
+        pause = jittered(interval, rand::random());
         // After a renewal, the loop checks the certificate again at once. That extra check never triggers a second
         // renewal, so there is at most one renewal per interval.
         if std::mem::take(&mut has_renewed) || !is_outdated {
@@ -141,7 +143,7 @@ async fn renew_at_half_life(api: &Api, credentials: &Credentials, files: Option<
                 PAUSE
             }
         };
-        tokio::time::sleep(jittered(pause.min(lifetime(credentials) / 6))).await;
+        tokio::time::sleep(jittered(pause.min(lifetime(credentials) / 6), rand::random())).await;
     }
 }
 
@@ -201,10 +203,4 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (from, to) = (credentials.not_before(), credentials.not_after());
     let half = from + to.duration_since(from).unwrap_or_default() / 2;
     half.duration_since(now).unwrap_or_default()
-}
-
-/// Returns a random duration from `most / 2` to `most`. The jitter keeps services that were enrolled together from
-/// always calling the registry at the same time.
-fn jittered(most: Duration) -> Duration {
-    most.mul_f64(0.5 + rand::random::<f64>() / 2.0)
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_proto::v1::AcknowledgeCredentialRequest;
+use reeve_types::backoff::{Backoff, jittered};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     time::{Instant, sleep, sleep_until},
@@ -44,8 +45,9 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
             Some(one) = due.recv() => one,
             one = final_report => one,
         };
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         while let Err(error) = say(&api, &one, TIMEOUT).await {
+            let pause = backoff.next_pause();
             // A rejected request would be rejected again, so drop it. Other errors may be temporary.
             let is_nodes_fault =
                 |rpc_error: &RpcError| rpc_error.status().code() == Code::Internal && pause < PAUSE_MAX;
@@ -53,8 +55,7 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
                 debug!(tenant = %one.tenant, %error, "the registry rejected a credential acknowledgement");
                 break;
             }
-            sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(jittered(pause, rand::random())).await;
         }
     }
 }

@@ -16,6 +16,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use reeve_domain::backoff;
 use reeve_proto::internal::v1 as wire;
 use sha2::{Digest, Sha256};
 use tonic::Code;
@@ -217,8 +218,7 @@ impl RaftNetworkV2<C> for PeerClient {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let longer = |last: &Duration| Some((*last * 2).min(SNAPSHOT_AGAIN_MAX));
-        let pauses = std::iter::successors(Some(SNAPSHOT_AGAIN_MIN), longer);
+        let pauses = (0..).map(|retry| backoff::pause(SNAPSHOT_AGAIN_MIN, SNAPSHOT_AGAIN_MAX, retry));
         (self.line == ChannelKind::Snapshot).then(|| Backoff::new(pauses))
     }
 

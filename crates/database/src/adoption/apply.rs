@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::backoff::Backoff;
 use sqlx::PgConnection;
 
 use super::REFUSED;
@@ -31,7 +32,7 @@ pub(super) struct Editor<'a> {
     pub server: &'a Server,
     pub session: PgConnection,
     progress: &'a Progress,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl<'a> Editor<'a> {
@@ -43,7 +44,7 @@ impl<'a> Editor<'a> {
         let mut session = server.control_of_any_owner(database).await?;
         // The record is saved afterwards, and its commit flushes these too.
         sqlx::raw_sql("SET synchronous_commit = off").execute(&mut session).await?;
-        Ok(Editor { server, session, progress, pause: PAUSES[0] })
+        Ok(Editor { server, session, progress, backoff: Backoff::between(PAUSES[0], PAUSES[1]) })
     }
 
     pub async fn objects(&mut self) -> Result<Vec<Object>, Error> {
@@ -132,8 +133,7 @@ impl<'a> Editor<'a> {
     pub async fn wait_for(&mut self, what: &str) {
         self.progress.note(&format!("waiting until no transaction holds {what}"));
         self.progress.keep_alive();
-        tokio::time::sleep(self.pause).await;
-        self.pause = PAUSES[1].min(self.pause * 2);
+        tokio::time::sleep(self.backoff.next_pause()).await;
     }
 
     /// Returns false if the statements did not get their locks.

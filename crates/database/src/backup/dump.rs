@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
+use reeve_domain::backoff::Backoff;
 use reeve_storage::backup::Table;
 use sha2::{Digest, Sha256};
 use sqlx::postgres::PgConnectOptions;
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep};
 use super::archive::{self, Archive, Entry};
 use super::left_out::LeftOut;
 use super::program::{self, Failure, Program};
-use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::progress::Progress;
 use crate::roles::DUMP_ROLE;

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::backoff::Backoff;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::{MovePhase, MoveProgress};
 use sqlx::postgres::PgConnectOptions;
@@ -23,7 +24,6 @@ use super::source::Source;
 use super::stream::Stream;
 use super::switch::{Attempts, Outcome, Switch};
 use super::{compare, publication, slot};
-use crate::backoff::Backoff;
 use crate::cdc::connection::Connection;
 use crate::error::Error;
 use crate::progress::Progress;

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use reeve_domain::backoff::Backoff;
 use reeve_domain::relocation::online::plan::PAUSE_TOO_LONG;
 use reeve_proto::v1::{MovePhase, MoveProgress, ReplicaIdentity};
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -20,7 +21,6 @@ use super::monitor::{Monitor, SLICE};
 use super::publication;
 use super::remainder::Remainder;
 use super::stream::{NO_LIMIT, Stream};
-use crate::backoff::Backoff;
 use crate::error::Error;
 
 /// How long clients get to notice the hold. An idle session also counts as busy for this long after its last

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
+use reeve_domain::backoff::Backoff;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::server::Server;
 

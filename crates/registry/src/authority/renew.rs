@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use reeve_domain::backoff::Backoff;
 use reeve_pki::{Credentials, ExpectedNode, KeyRequest, Tuning, bundle, channel, connector};
 use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -41,7 +42,7 @@ pub async fn run(
         }
     };
     let mut is_requested = credentials.not_after() <= credentials.issued() + RECOVERY_TTL;
-    let mut retry = RETRY_MIN;
+    let mut backoff = Backoff::between(RETRY_MIN, RETRY_MAX);
     loop {
         loops::begin_round();
         let pause = until_half_life(&credentials, SystemTime::now());
@@ -55,7 +56,8 @@ pub async fn run(
         }
         match renew(&credentials, &identity, node, &api).await {
             Ok(()) => {
-                (is_requested, retry) = (false, RETRY_MIN);
+                is_requested = false;
+                backoff.reset();
                 info!("this node's certificate was renewed");
                 stop.run_until_cancelled(check_after(Duration::ZERO, &credentials, node, &api)).await;
             }
@@ -63,9 +65,8 @@ pub async fn run(
                 warn!(error = format!("{error:#}"), "this node's certificate could not be renewed yet");
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(retry) => {}
+                    () = tokio::time::sleep(backoff.next_pause()) => {}
                 }
-                retry = RETRY_MAX.min(retry * 2);
             }
         }
     }

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use reeve_domain::backoff;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
 use reeve_storage::store::{Reason, StoreError, error_chain};
@@ -105,8 +106,7 @@ fn pause(poll_interval: Duration, failed: u32) -> Duration {
 /// The pause for a node that has just started. It is shorter, because early failures are often brief: the node may
 /// still be replaying its log, or the store may be starting.
 fn startup_pause(poll_interval: Duration, failed: u32) -> Duration {
-    let doubled = STARTUP_PAUSE.saturating_mul(2_u32.saturating_pow(failed));
-    doubled.min(pause(poll_interval, failed))
+    backoff::pause(STARTUP_PAUSE, pause(poll_interval, failed), failed)
 }
 
 async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleError> {

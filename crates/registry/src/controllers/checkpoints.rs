@@ -11,6 +11,7 @@ use reeve_audit::checkpoint::{Checkpoint, Signer};
 use reeve_audit::write::{self, Writer};
 use reeve_domain::audit::checkpoint::{self, KEY_AAD, Order, SigningKey, Written};
 use reeve_domain::audit::store::verification;
+use reeve_domain::backoff::Backoff;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, Stamp};
 use tokio::sync::watch;
@@ -74,34 +75,35 @@ async fn verify_when_due(node: &NodeContext, reading: &tokio::sync::Mutex<()>, s
 }
 
 async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) {
-    let (mut pause, mut next_attempt, mut requested) = (RETRY_MIN, Instant::now(), None);
+    let (mut backoff, mut requested) = (Backoff::between(RETRY_MIN, RETRY_MAX), None);
     loop {
         tokio::time::sleep(EVERY).await;
         loops::begin_round();
         let state = node.consensus.published().state.clone();
         let is_due = node.consensus.is_leader() && checkpoint::is_due(&state, super::now(&state));
         if !is_due || state.checkpoints.requested != requested {
-            (pause, next_attempt, requested) = (RETRY_MIN, Instant::now(), state.checkpoints.requested);
+            backoff.reset();
+            requested = state.checkpoints.requested;
         }
         drop(state);
-        if !is_due || Instant::now() < next_attempt {
+        if !is_due || !backoff.is_due(Instant::now()) {
             continue;
         }
         match write_one(node).await {
             Ok(checkpoint) => {
-                pause = RETRY_MIN;
+                backoff.reset();
                 written.send_replace(checkpoint);
             }
             Err(error) => {
                 let error = format!("{error:#}");
                 warn!(error, "the audit checkpoint was not written; retrying");
+                let pause = backoff.note(Instant::now());
                 // Do not record the first failure. One failure is normal on a new leader, which may still be opening
                 // its archive.
                 if pause > RETRY_MIN && node.consensus.published().state.checkpoints.failure.is_none() {
                     // If this proposal fails, it is made again after the next failed attempt.
                     let _ = propose(node, Order::Fail { error }).await;
                 }
-                (next_attempt, pause) = (Instant::now() + pause, (pause * 2).min(RETRY_MAX));
             }
         }
     }

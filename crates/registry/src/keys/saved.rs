@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use reeve_domain::backoff::Backoff;
 use reeve_domain::cluster::keys::{Provider, Ring};
 use reeve_storage::files;
 use sd_notify::NotifyState;
@@ -35,7 +36,7 @@ pub fn load(key_path: &Path, data_dir: &Path) -> Result<KeyRing, Error> {
 
 /// Loads a starting node's keys. Retries for as long as the key provider cannot be used.
 pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
-    let mut pause = RETRY_FIRST;
+    let mut backoff = Backoff::between(RETRY_FIRST, RETRY_MAX);
     loop {
         let (key_path, data_dir) = (config.keys.path.clone(), config.data_dir.clone());
         let error = match tokio::task::spawn_blocking(move || load(&key_path, &data_dir)).await? {
@@ -47,8 +48,7 @@ pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
         // The result is ignored, because the node may be running without systemd.
         let _ =
             sd_notify::notify(&[NotifyState::Status(&status), NotifyState::ExtendTimeoutUsec(600_000_000)]);
-        tokio::time::sleep(pause).await;
-        pause = RETRY_MAX.min(pause * 2);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use reeve_consensus::threads;
+use reeve_domain::backoff::Backoff;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -88,7 +89,7 @@ impl Loops {
     }
 
     async fn supervise(self, name: &'static str, start: Start) {
-        let (stop, mut pause) = (&self.group.stop, RESTART_PAUSE_MIN);
+        let (stop, mut backoff) = (&self.group.stop, Backoff::between(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX));
         loop {
             let began = Instant::now();
             // The panic hook has printed the message.
@@ -97,13 +98,13 @@ impl Loops {
                 return;
             }
             if began.elapsed() > RESTART_PAUSE_MAX {
-                pause = RESTART_PAUSE_MIN;
+                backoff.reset();
             }
+            let pause = backoff.next_pause();
             error!(name, has_panicked, restart_in = ?pause, "a background loop has stopped");
             if stop.run_until_cancelled(sleep(pause)).await.is_none() {
                 return;
             }
-            pause = RESTART_PAUSE_MAX.min(pause * 2);
         }
     }
 

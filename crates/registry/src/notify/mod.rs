@@ -16,6 +16,7 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use reeve_domain::backoff;
 use reeve_domain::ids::AlertId;
 use reeve_domain::monitoring::alert::{self, Alert, MarkDelivered};
 use reeve_domain::{Command, Revision, State};
@@ -109,8 +110,7 @@ pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
 
 /// The pause before the next round, after `failed` consecutive failures.
 fn pause(failed: u32) -> Duration {
-    let doubled = 1u32.checked_shl(failed).unwrap_or(u32::MAX);
-    EVERY.saturating_mul(doubled.max(1)).min(PAUSE_MAX)
+    backoff::pause(EVERY, PAUSE_MAX, failed)
 }
 
 /// Delivers the alerts that changed state at the earliest undelivered revision. Returns the number of those alerts.

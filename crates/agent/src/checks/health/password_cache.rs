@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_database::backoff::Backoff;
 use reeve_domain::TenantId;
+use reeve_domain::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::checks::isolation::TenantSource;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reeve_convert::time::duration;
+use reeve_domain::backoff;
 use reeve_domain::group::integrity::SERVER;
 use reeve_domain::machine::frozen_text::FAILED_READ;
 use reeve_host::integrity::Outcome;
@@ -320,7 +321,7 @@ impl Record {
 
     fn due_at(&self, every_ms: u64) -> u64 {
         match (self.failures, self.checked) {
-            ((count @ 1.., at), _) => at + (RETRY_MS << (count - 1).min(20)).min(every_ms),
+            ((count @ 1.., at), _) => at + backoff::pause_ms(RETRY_MS, every_ms, count - 1),
             (_, Some(checked)) => checked + every_ms,
             (_, None) => self.first_seen + FIRST_CHECK_MS.min(every_ms),
         }

@@ -5,13 +5,15 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use reeve_domain::backoff::Backoff;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between retries doubles after each failure, up to this limit.
+/// The pause between retries doubles from `PAUSE_MIN` to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub struct ReloadHook {
@@ -19,12 +21,12 @@ pub struct ReloadHook {
     /// When the command should next run. `None` if no run is pending.
     due: Option<Instant>,
     running: Option<JoinHandle<Result<(), String>>>,
-    failed: u32,
+    backoff: Backoff,
 }
 
 impl ReloadHook {
     pub fn of(command: Option<String>) -> ReloadHook {
-        ReloadHook { command, due: None, running: None, failed: 0 }
+        ReloadHook { command, due: None, running: None, backoff: Backoff::between(PAUSE_MIN, PAUSE_MAX) }
     }
 
     /// Schedules a run, because the file has changed.
@@ -45,12 +47,10 @@ impl ReloadHook {
         let mut message = None;
         if let Some(running) = self.running.take_if(|running| running.is_finished()) {
             match running.await.unwrap_or_else(|error| Err(error.to_string())) {
-                Ok(()) => self.failed = 0,
+                Ok(()) => self.backoff.reset(),
                 Err(why) => {
-                    self.failed += 1;
-                    let pause = Duration::from_secs(1).saturating_mul(1 << self.failed.min(10));
                     // The retry also covers any change that was made during the failed run.
-                    self.due = Some(self.due.unwrap_or(now) + pause.min(PAUSE_MAX));
+                    self.due = Some(self.due.unwrap_or(now) + self.backoff.next_pause());
                     message = Some(why);
                 }
             }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use reeve_types::backoff;
+
 const REST_MIN: Duration = Duration::from_millis(200);
 const REST_MAX: Duration = Duration::from_secs(10);
 
@@ -19,9 +21,9 @@ impl Health {
 
     /// Records a failure. `chance`, between 0 and 1, adds jitter so that clients do not all retry at the same moment.
     pub(crate) fn failed(&mut self, now: Instant, chance: f64) {
-        let doubled = REST_MIN * 2u32.saturating_pow(self.failures.min(16));
+        let pause = backoff::pause(REST_MIN, REST_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.rests_until = Some(now + doubled.min(REST_MAX).mul_f64(0.5 + chance / 2.0));
+        self.rests_until = Some(now + backoff::jittered(pause, chance));
     }
 
     /// The remaining backoff; `None` if the node may be called now.

@@ -33,6 +33,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use parking_lot::Mutex;
 use reeve_pki::{Connector, Tuning};
 use reeve_proto::error::info;
+use reeve_types::backoff::{Backoff, jittered};
 use tonic::{
     Code, ConnectError, Status,
     body::Body,
@@ -199,7 +200,7 @@ impl Nodes {
         {
             return Ok(response);
         }
-        let mut pause = ROUND_PAUSE_MIN;
+        let mut backoff = Backoff::between(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX);
         let mut last = Status::deadline_exceeded("the deadline passed before any node was asked");
         loop {
             let began = Instant::now();
@@ -219,9 +220,8 @@ impl Nodes {
             {
                 *timeout *= 2;
             }
-            let jittered = pause.mul_f64(0.5 + rand::random::<f64>() / 2.0);
-            tokio::time::sleep(jittered.min(deadline.left(Instant::now()))).await;
-            pause = (pause * 2).min(ROUND_PAUSE_MAX);
+            let pause = jittered(backoff.next_pause(), rand::random());
+            tokio::time::sleep(pause.min(deadline.left(Instant::now()))).await;
         }
     }
 

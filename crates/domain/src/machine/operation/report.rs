@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backoff;
 use crate::cluster::version::{RELEASE_0_1, RELEASE_0_4};
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::machine::frozen_text::WARNING;
@@ -471,7 +472,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     }
     // The delay doubles from 250 ms up to 8 s. That is short enough for a user who is waiting, and long enough for a
     // server to restart.
-    let pause_ms = 250u64 << step.tries().saturating_sub(1).min(5);
+    let pause_ms = backoff::pause_ms(250, 8_000, step.tries().saturating_sub(1));
     let begin = at.plus_millis(pause_ms);
     step.open_again(begin, if undoing { Direction::Undo } else { Direction::Forward });
     operation.wait = Some(Wait::Until(begin));

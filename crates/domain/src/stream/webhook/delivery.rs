@@ -10,9 +10,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Event, EventLog};
+use crate::backoff;
 use crate::ids::Stamp;
 use crate::machine::operation::clip;
 
+/// The backoff after one failure. It doubles with each further failure.
+const FIRST_PAUSE_MS: u64 = 1_000;
 /// The longest backoff while an endpoint is down.
 const OUTAGE_PAUSE_MAX_MS: u64 = 60_000;
 /// The longest backoff for a subject whose event is rejected. It also caps an endpoint's `Retry-After`.
@@ -119,7 +122,7 @@ impl Delivery {
         self.progress.scanned = self.progress.scanned.max(position);
         self.has_just_failed = outcome != Outcome::Delivered;
         let rejections = self.retries.remove(subject).map_or(0, |(rejections, _)| rejections);
-        let due = now.plus_millis(backoff_ms(rejections, REJECTED_PAUSE_MAX_MS));
+        let due = now.plus_millis(backoff::pause_ms(FIRST_PAUSE_MS, REJECTED_PAUSE_MAX_MS, rejections));
         let (error, retry, pause_ms) = match outcome {
             Outcome::Delivered => {
                 self.outages = 0;
@@ -132,7 +135,7 @@ impl Delivery {
                 (error, (rejections + 1, due), AFTER_REJECTION_MS)
             }
             Outcome::Unavailable { error, retry_after_ms } => {
-                let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
+                let pause_ms = backoff::pause_ms(FIRST_PAUSE_MS, OUTAGE_PAUSE_MAX_MS, self.outages);
                 // On the first failure of an outage, the endpoint may be failing only for this event. Count the
                 // failure as a rejection too. That delays the event's retry, so other subjects go first.
                 let retry = match self.outages {
@@ -232,9 +235,4 @@ impl Delivery {
         self.progress.blocked.insert(subject.to_owned(), position - 1);
         Some((position, event.clone()))
     }
-}
-
-/// The backoff starts at one second and doubles with each failure, up to `max_ms`.
-fn backoff_ms(failures: u32, max_ms: u64) -> u64 {
-    (1_000u64 << failures.min(16)).min(max_ms)
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use reeve_client::grpc::{Api, reason};
 use reeve_convert::wal_position::{position_from_wire, request};
 use reeve_database::Error;
-use reeve_database::backoff::Backoff;
+use reeve_domain::backoff::Backoff;
 use reeve_domain::group::reverted::{Finding, Report, Source, WalPosition};
 use reeve_proto::v1::sync_wal_position_response::Choice;
 use reeve_proto::v1::{ErrorReason, SyncWalPositionResponse};

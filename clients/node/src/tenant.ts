@@ -20,7 +20,6 @@ export type TenantState = "provisioning" | "active" | "suspended" | "deleting" |
 export interface Resolution {
   readonly tenant: Tenant;
   readonly state: TenantState;
-  /** Empty from a registry before 0.3, which sends neither labels nor the flag for copies. */
   readonly channel: string;
   readonly labels: Readonly<Record<string, string>>;
   readonly isCopy: boolean;
@@ -85,9 +84,6 @@ export function selectTenants(all: readonly Resolution[], filter: TenantFilter):
   checkFilter(filter);
   const { channel, includeCopies = false } = filter;
   const labels = Object.entries(filter.labels ?? {});
-  if ((channel !== undefined || labels.length > 0) && all.some((one) => one.channel === "")) {
-    throw new ConfigError("the registry sends no channels or labels; upgrade it to 0.3, and restart this process");
-  }
   const isSelected = (one: Resolution) =>
     one.state === "active" &&
     (includeCopies || !one.isCopy) &&

@@ -74,8 +74,6 @@ pub struct Link {
     finished: Arc<tokio::sync::Notify>,
     connected: Arc<std::sync::atomic::AtomicBool>,
     liveness: Arc<Mutex<Liveness>>,
-    /// Whether this session's node is new enough to accept health reports.
-    takes_health: Arc<std::sync::atomic::AtomicBool>,
     /// The provider's CA certificates that were last sent in this session.
     sent_ca: Arc<Mutex<String>>,
 }
@@ -123,7 +121,6 @@ impl Link {
             finished: Arc::default(),
             connected: Arc::default(),
             liveness: Arc::default(),
-            takes_health: Arc::default(),
             sent_ca: Arc::default(),
         }
     }
@@ -267,7 +264,7 @@ impl Link {
 
     /// Sends the health of all databases, split into several messages. Returns false if the queue is full or closed.
     fn send_health(&self, up: &mpsc::Sender<SessionRequest>) -> bool {
-        if !self.takes_health.load(std::sync::atomic::Ordering::Relaxed) {
+        if !self.connected.load(std::sync::atomic::Ordering::Relaxed) {
             return true;
         }
         let results = self.checker.results();
@@ -292,7 +289,6 @@ impl Link {
                     "connected to the registry"
                 );
                 self.connected.store(true, std::sync::atomic::Ordering::Relaxed);
-                self.takes_health.store(welcome.takes_health, std::sync::atomic::Ordering::Relaxed);
                 self.finished.notify_one();
             }
             Down::BeatAck(ack) => {

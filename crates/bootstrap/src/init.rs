@@ -159,8 +159,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
-    // The root CA's key is appended to `issuing_key_pem`. It cannot have its own field in `bootstrap.json`, because a
-    // node of release 0.1 refuses unknown fields.
+    // `issuing_key_pem` holds the root CA's key as a second block.
     let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,

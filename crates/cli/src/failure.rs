@@ -74,12 +74,6 @@ impl Failure {
         Failure::new(Exit::Usage, what, why)
     }
 
-    /// The error for a registry that is too old for `feature`, such as a flag.
-    pub fn too_old(what: impl Into<String>, feature: &str) -> Failure {
-        Failure::new(Exit::Conflict, what, format!("the registry is too old for {feature}"))
-            .fix("upgrade every registry node and agent")
-    }
-
     pub fn fix(mut self, fix: impl Into<String>) -> Failure {
         self.fix = fix.into();
         self
@@ -251,7 +245,8 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         }
         R::GroupNotFound => "`reeve group ls` shows all groups",
         R::NotOffered => {
-            "the node may be too old: compare `reeve version` with the versions in `reeve cluster status -o wide`"
+            "the node may be too old: compare `reeve version` with the versions in `reeve cluster status -o wide`; \
+             a node older than 0.4 must be upgraded to 0.4 first"
         }
         R::UnknownField => {
             "this program is newer than the node (`reeve version`): use the version that the nodes run, or upgrade them"

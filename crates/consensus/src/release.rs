@@ -1,7 +1,7 @@
 //! The version of this binary, and the cluster versions that it supports.
 //!
-//! A build with the feature `mutants` can imitate another release. With `REEVE_PRETEND_VERSION=10` it supports the
-//! cluster versions 8 to 10. The variable changes only that range, which determines the commands that the node can
+//! A build with the feature `mutants` can imitate another release. With `REEVE_PRETEND_VERSION=12` it supports the
+//! cluster versions 8 to 12. The variable changes only that range, which determines the commands that the node can
 //! read and propose.
 
 use reeve_domain::Versions;

@@ -2,7 +2,6 @@
 
 use reeve_domain::State;
 use reeve_domain::backup::deleted::marker;
-use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::machine::stored_text;
 use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
@@ -116,10 +115,7 @@ fn move_plan(
         let obstacles = known.plan.as_ref().map(|plan| plan.obstacles.clone());
         return (obstacles.unwrap_or_default(), known.offline_pause_ms);
     }
-    let wants_online = match evacuation.options {
-        Some(options) => !options.offline,
-        None => state.cluster.version < version::RELEASE_0_3,
-    };
+    let wants_online = evacuation.options.is_some_and(|options| !options.offline);
     let is_ahead = entry.progress == Progress::Waiting || entry.method == Method::Trial;
     let to = entry.to.as_ref().filter(|_| wants_online && is_ahead);
     (

@@ -1,7 +1,7 @@
 //! Converts the reports and the results of integrity checks.
 
 use reeve_domain::group::external::features::{self, Feature};
-use reeve_domain::group::integrity::{self, CAPABILITY, Check, DETAIL_BYTES_MAX, Report, SERVER};
+use reeve_domain::group::integrity::{self, Check, DETAIL_BYTES_MAX, Report, SERVER};
 use reeve_domain::group::{Group, Member};
 use reeve_domain::{Stamp, State, Tenant, TenantId};
 
@@ -61,7 +61,6 @@ pub fn database(
             Some("page checksums and amcheck are the provider's responsibility")
         }
         _ if member.never_reported(state).is_some() => Some("its agent has not reported since it joined"),
-        _ if !member.facts.steps.contains(CAPABILITY) => Some("its agent is too old, and must be upgraded"),
         _ if report.is_none() => Some("its agent does not report"),
         Some(check) if check.error.is_some() => check.error.as_deref(),
         Some(check) if check.is_overdue => Some("its check is overdue"),

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Progress, Status, StepResult, Task};
 use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::plan::Plan;
@@ -32,19 +31,14 @@ const COMPARISON_LINES_MAX: usize = 4;
 const VERIFIER_BYTES_MAX: usize = 256;
 
 /// Reads the options of a move, a drain or an upgrade.
-///
-/// Returns `None` if the cluster version is older than that of release 0.3, because such a cluster cannot store
-/// options. The exception is a request that sets a pause limit, a manual switch or `online_only`. Those options must
-/// not be silently ignored, so they are always returned.
-pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
-    let options = match wire {
+pub fn options_from_wire(wire: Option<&v1::MoveOptions>) -> Result<Options, BadField> {
+    Ok(match wire {
         None => Options::default(),
         Some(wire) => Options {
             offline: wire.offline,
             online_only: wire.online_only,
-            // Before release 0.4, a cluster cannot store these two options and does not require them. Drop them.
-            allow_major_upgrade: wire.allow_major_upgrade && state.cluster.version >= version::RELEASE_0_4,
-            allow_no_pitr: wire.allow_no_pitr && state.cluster.version >= version::RELEASE_0_4,
+            allow_major_upgrade: wire.allow_major_upgrade,
+            allow_no_pitr: wire.allow_no_pitr,
             max_pause_ms: millis(
                 "options.max_pause",
                 wire.max_pause.as_ref(),
@@ -60,10 +54,7 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
             )?,
             ..Options::default()
         },
-    };
-    let is_plain =
-        options.max_pause_ms.is_none() && options.switch_mode != SwitchMode::Manual && !options.online_only;
-    Ok((state.cluster.version >= version::RELEASE_0_3 || !is_plain).then_some(options))
+    })
 }
 
 /// Reads the switch mode of an import with `follow` set. Such an import keeps replicating changes from its source.

@@ -29,11 +29,6 @@ pub fn cancellable_count(members: &[MemberActivity], application: &str) -> u32 {
     all.filter(|one| one.application == application).map(|one| one.cancellable_count).sum()
 }
 
-/// Whether a member has sessions that `applications` does not count, because its agent is too old to group them.
-pub fn is_ungrouped(member: &MemberActivity) -> bool {
-    member.applications.is_empty() && member.session_count > 0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

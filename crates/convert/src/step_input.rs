@@ -120,7 +120,7 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
             Input::EraseTenant(v1::EraseTenantData {
                 tenant_ids: erase.ids.iter().map(ToString::to_string).collect(),
                 stores: stores.collect(),
-                reports_statements: state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_4,
+                reports_statements: true,
             })
         }
         (Task::Export(export), Goal::ExportDatabase) => export_input(operation, export),
@@ -276,7 +276,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
                 database: staged,
                 source: Some(v1::load_database::Source::Upload(transfer(operation))),
                 schema_version: *schema_version,
-                allow_gaps: state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_2,
+                allow_gaps: true,
                 ..Default::default()
             },
         ),

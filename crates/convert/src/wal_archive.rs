@@ -2,7 +2,6 @@
 
 use reeve_domain::backup::restore::window;
 use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
-use reeve_domain::cluster::version;
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Stamp, State, TenantId};
 
@@ -23,7 +22,7 @@ pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow
         ranges: ranges(true),
         closed_reason: window::why_closed_of(state, tenant, now).unwrap_or_default(),
         unconfirmed_ranges: ranges(false),
-        accepts_latest_time: state.cluster.version >= version::RELEASE_0_3,
+        accepts_latest_time: true,
     }
 }
 

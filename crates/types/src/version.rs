@@ -33,8 +33,28 @@ impl fmt::Display for Versions {
     }
 }
 
-/// The oldest cluster version that any release has written. A node refuses to run a cluster whose version is lower.
+/// Refuses a program that is older than [`LAST_RELEASE`]. `who` names it, and `release` is the version that it reports,
+/// such as `0.3.0`. Text that is not a version is accepted.
+pub fn check_release(who: &str, release: &str) -> Result<(), String> {
+    let mut numbers = release.split('.').map(|number| number.parse::<u32>().ok());
+    let (major, minor) = LAST_RELEASE;
+    match numbers.next().flatten().zip(numbers.next().flatten()) {
+        Some(found) if found < LAST_RELEASE => Err(format!(
+            "{who} runs release {release}, which cannot work with release {}; upgrade every node and agent to \
+             {major}.{minor} first",
+            env!("CARGO_PKG_VERSION")
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The oldest cluster version that any release has written. A node refuses to open data whose version is lower.
 pub const OLDEST: u32 = 8;
+/// The lowest cluster version at which a cluster accepts changes: that of the last release. A cluster that starts on
+/// older data first raises its version.
+pub const SUPPORTED: u32 = RELEASE_0_4;
+/// The last release, as major and minor version. This program refuses to work with an older node or agent.
+pub const LAST_RELEASE: (u32, u32) = (0, 4);
 /// The first cluster version, which predates every release. No node runs a cluster at this version, because it is below
 /// `OLDEST`. It remains as the default when a stored bootstrap command, `Found`, has no version field, and as the
 /// required version of `RaiseVersion`, which every node must be able to read.
@@ -64,3 +84,20 @@ pub const RELEASE_0_3: u32 = 11;
 pub const RELEASE_0_4: u32 = 12;
 /// The version of release 0.5. Its formats may change until it is released.
 pub const RELEASE_0_5: u32 = 13;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_older_than_the_last_release_is_refused() {
+        for release in ["0.1.0", "0.3.9"] {
+            let why = check_release("agent vn-1", release).unwrap_err();
+            assert!(why.starts_with(&format!("agent vn-1 runs release {release}")), "{why}");
+            assert!(why.ends_with("upgrade every node and agent to 0.4 first"), "{why}");
+        }
+        for release in ["0.4.0", "0.5.0-as-12", "0.10.0", "1.0.0", "", "0", "test"] {
+            assert_eq!(check_release("agent vn-1", release), Ok(()), "{release}");
+        }
+    }
+}

@@ -123,7 +123,7 @@ export class Session {
     }
   }
 
-  /** Whether the cluster's issuing CA or roots have changed. An older registry does not offer this call. */
+  /** Whether the cluster's issuing CA or roots have changed. */
   private async isOutdated(channel: Channel, { own, roots }: Identity): Promise<boolean> {
     const request = { certificateChainPem: own.chain, trustedRootsPem: roots };
     const response = await channel.call("CaService/CheckCertificate", request, now() + CHECK_MS).catch(() => undefined);

@@ -9,7 +9,6 @@ from typing import Any, TypedDict, cast
 from . import _wire
 from ._claims import Claim, Kind
 from ._tenant import Tenant
-from .errors import ConfigError
 
 Endpoint = tuple[str, int]
 
@@ -34,7 +33,6 @@ class Resolution:
     revision: int = 0
     """The registry's revision at which this was true."""
     channel: str = ""
-    """Empty from a registry before 0.3, which sends neither labels nor the flag for copies."""
     labels: frozenset[tuple[str, str]] = frozenset()
     is_copy: bool = False
 
@@ -104,8 +102,6 @@ class Catalog:
         self, *, channel: str | None = None, labels: Mapping[str, str] | None = None, include_copies: bool = False
     ) -> list[Tenant]:
         active = [one for one in self.all() if one.state == "active"]
-        if (channel is not None or labels) and not all(one.channel for one in active):
-            raise ConfigError("the registry sends no channels or labels; upgrade it to 0.3, and restart this process")
         wanted = frozenset((labels or {}).items())
         return [
             one.tenant

@@ -140,7 +140,7 @@ class Renewal:
                 trusted_roots_pem=self.identity.roots,
             )
         except (GRPCError, Unavailable):
-            # Release 0.1 lacks the call, and the watch reports an outage.
+            # The watch reports an outage.
             return False
         self._interval = response.check_interval.ToMilliseconds() / 1000 or CHECK_INTERVAL
         return bool(response.renew)

@@ -122,8 +122,7 @@ impl Reconciler {
             let is_closed =
                 (hosting.external()).is_some_and(|external| external.admission().is_frozen(&login.tenant));
             match in_time(self.apply(login, role, is_frozen, is_closed)).await {
-                // Do not compare the warning. An older registry does not store warnings, so the two statuses would
-                // always differ, and the agent would report the status in every round.
+                // A changed warning alone is not worth a report.
                 Ok(Some(status))
                     if (status.ready, &status.disabled_because)
                         != (login.status.ready, &login.status.disabled_because) =>

@@ -12,7 +12,6 @@ use reeve_host::store;
 use reeve_proto::v1::{RewrapBackupKeysRequest, StoreKeysOrder, SyncStoreKeysRequest, TenantKeyObject};
 use reeve_storage::backup::{Expected, delete_ring, read_key, replace_key, tenants, write_ring};
 use reeve_storage::store::{Reason, Store, StoreError};
-use tonic::Code;
 use tracing::{debug, info, warn};
 
 const SYNC_EVERY: Duration = Duration::from_secs(2);
@@ -41,7 +40,6 @@ pub(super) async fn run(api: Api) {
                     let _ = api.keys().sync_store_keys(report).await;
                 }
             }
-            Err(status) if status.code() == Code::Unimplemented => pause = PAUSE,
             Err(status) => debug!(error = status.message(), "SyncStoreKeys failed"),
         }
         tokio::time::sleep(pause).await;

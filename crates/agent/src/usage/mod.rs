@@ -50,7 +50,7 @@ use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
-/// How often the agent asks for questions if the registry fails, or is too old to wait for one.
+/// How often the agent asks for questions if the registry fails.
 const LISTEN_EVERY: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// A provider may forbid listing temporary files, and PostgreSQL logs each refusal.

@@ -8,10 +8,8 @@ use clap::{Args, ValueEnum};
 use reeve_client::v1;
 use reeve_convert::online::{MAX_PAUSE_MS, TRANSACTION_WAIT_MS};
 use reeve_convert::time;
-use reeve_domain::cluster::version::RELEASE_0_3;
 
-use crate::failure::Failure;
-use crate::session::{self, Session};
+use crate::session;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum SwitchMode {
@@ -88,22 +86,6 @@ impl MoveArgs {
             transaction_wait: self.switching.transaction_wait.map(time::duration),
         };
         (options != v1::MoveOptions::default()).then_some(options)
-    }
-
-    /// Fails if the registry is older than release 0.3 and would ignore one of the given flags. Such a registry always
-    /// moves a tenant offline, and switches without waiting.
-    pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
-        let ignored = match self.switching {
-            _ if self.online_only => "--online-only",
-            SwitchArgs { max_pause: Some(_), .. } => "--max-pause",
-            SwitchArgs { transaction_wait: Some(_), .. } => "--transaction-wait",
-            SwitchArgs { switch_mode: SwitchMode::Manual, .. } => "--switch manual",
-            _ => return Ok(()),
-        };
-        match session.cluster_version().await? >= RELEASE_0_3 {
-            true => Ok(()),
-            false => Err(Failure::too_old(not_done, ignored)),
-        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::args::scheduling::SchedulingArgs;
 use crate::args::timestamp::TimeArg;
 use crate::commands::backup::{LATEST, find, list};
 use crate::commands::cdc::effects::Change;
-use crate::commands::mask::{self, MaskArgs};
+use crate::commands::mask::MaskArgs;
 use crate::failure::{Exit, Failure, refused};
 use crate::output::{time, to_the_second};
 use crate::session::Session;
@@ -216,9 +216,6 @@ async fn copy(
     not_restored: &str,
 ) -> Result<Option<v1::Operation>, Failure> {
     let Some((rules, secret_key)) = masking else {
-        if plain.expire_after.is_some() {
-            crate::commands::tenant::copies::check_can_expire(session, not_restored).await?;
-        }
         let response = session.api()?.backups().clone_tenant(session.ask(plain)).await;
         return Ok(response.map_err(refused(not_restored))?.into_inner().operation);
     };
@@ -235,7 +232,7 @@ async fn copy(
         validate_only: plain.validate_only,
     };
     let response = session.api()?.masks().clone_masked(session.ask(request)).await;
-    Ok(response.map_err(mask::refused(not_restored))?.into_inner().operation)
+    Ok(response.map_err(refused(not_restored))?.into_inner().operation)
 }
 
 fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {

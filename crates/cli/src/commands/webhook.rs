@@ -143,7 +143,6 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         name,
         url: args.url,
         event_types: args.event_types,
-        // Send the CA in this field, because a registry of release 0.2 does not know the `credentials` field.
         ca_pem: std::mem::take(&mut credentials.ca_pem),
         credentials: Some(credentials).filter(|rest| *rest != v1::SinkCredentials::default()),
         validate_only: trial.dry_run,

@@ -37,8 +37,7 @@ impl Session {
     }
 }
 
-/// Fetches all people. Errors are ignored, because a registry node that runs an older release may not implement
-/// `ListPeople`.
+/// Fetches all people. Errors are ignored, because the names only decorate the output.
 async fn fetch(api: &Api) -> People {
     let (mut people, mut next) = (People::default(), Some(People::first_page()));
     while let Some(request) = next {

@@ -129,12 +129,6 @@ impl Fleet {
                 _ => continue,
             };
             external_cas.complete(&mut tenant);
-            if tenant.channel.is_empty() {
-                return Err(Error::Answer(
-                    "it does not show which tenants are restored copies; upgrade the registry to 0.3"
-                        .to_owned(),
-                ));
-            }
             if tenant.state() == State::Active
                 && filter.selects(&tenant.channel, &tenant.labels, tenant.is_copy)
             {

@@ -21,6 +21,8 @@ use crate::runtime::time;
 
 /// A report counts as recent for this long. After that, the node may be running another release.
 const LATELY: Duration = Duration::from_secs(2);
+/// How long a proposal waits for the next change while the cluster version is not supported.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The release that a node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,12 +126,39 @@ impl Consensus {
         if Mutant::SkipVersionGate.is_planted() || state.cluster.id.is_empty() {
             return Ok(());
         }
-        version::check(state, command).map_err(|refusal| match refusal {
+        let checked = version::check_supported(state, command).and_then(|()| version::check(state, command));
+        checked.map_err(|refusal| match refusal {
             Refusal::ClusterVersionTooLow { command, needs, is, .. } => {
                 Refusal::ClusterVersionTooLow { behind: self.behind(state, needs), command, needs, is }
             }
             other => other,
         })
+    }
+
+    /// Waits briefly if the command is refused only because this node started on the data of an older release, or is
+    /// replaying such data. The version then usually rises within a second or two.
+    pub(crate) async fn wait_for_supported_version(&self, command: &Command, deadline: Instant) {
+        let too_low_at = || {
+            let published = self.published();
+            let state = &published.state;
+            let is_too_low =
+                !state.cluster.id.is_empty() && version::check_supported(state, command).is_err();
+            is_too_low.then_some(state.revision)
+        };
+        while let Some(revision) = too_low_at() {
+            let changed = self.wait_for_revision(revision.next());
+            if time::timeout_at(deadline.min(time::now() + RAISE_TIMEOUT), changed).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Stops this node if another node runs a release that it cannot work with. The other nodes then go on without it,
+    /// and never get a leader that refuses every change.
+    pub fn stop_if_a_peer_is_too_old(&self) {
+        if let Err(why) = check_peers(self.published().state.cluster.version, &self.versions()) {
+            self.0.fatal.raise(&why);
+        }
     }
 
     fn behind(&self, state: &State, needs: u32) -> String {
@@ -145,6 +174,13 @@ impl Consensus {
             false => format!(" ({})", behind.join(", ")),
         }
     }
+}
+
+/// At a supported cluster version nothing is checked, because a node that is too old then stops by itself.
+fn check_peers(cluster_version: u32, nodes: &BTreeMap<u64, NodeVersion>) -> Result<(), String> {
+    let is_checked = |node: &NodeVersion| cluster_version < version::SUPPORTED && node.silence <= LATELY;
+    let mut checked = nodes.iter().filter(|(_, node)| is_checked(node));
+    checked.try_for_each(|(id, node)| version::check_release(&format!("node {id}"), &node.version))
 }
 
 #[cfg(test)]
@@ -165,6 +201,19 @@ mod tests {
             successor: None,
         };
         State { nodes: [(NodeId(2), node)].into_iter().collect(), ..State::default() }
+    }
+
+    #[test]
+    fn a_node_stops_beside_a_running_node_that_is_older_than_the_last_release() {
+        let check = |cluster_version, release: &str, silence| {
+            let node = NodeVersion { version: release.to_owned(), known: Versions::default(), silence };
+            check_peers(cluster_version, &[(2, node)].into())
+        };
+        let why = check(version::RELEASE_0_3, "0.3.0", Duration::ZERO).unwrap_err();
+        assert!(why.starts_with("node 2 runs release 0.3.0") && why.ends_with("to 0.4 first"), "{why}");
+        assert_eq!(check(version::RELEASE_0_3, "0.4.0", Duration::ZERO), Ok(()));
+        assert_eq!(check(version::RELEASE_0_3, "0.3.0", LATELY * 2), Ok(()), "it may be upgraded by now");
+        assert_eq!(check(version::SUPPORTED, "0.3.0", Duration::ZERO), Ok(()), "the old node stops");
     }
 
     #[test]

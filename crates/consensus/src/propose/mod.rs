@@ -154,6 +154,7 @@ impl Consensus {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Committed, Unavailable>> {
         Box::pin(async move {
+            self.wait_for_supported_version(&proposal.entry.command, deadline).await;
             if let Err(refusal) = self.check_version(&self.published().state, &proposal.entry.command) {
                 // Refuse before forwarding, because a leader of an older release could not decode the command.
                 return Ok(self.refused(refusal));

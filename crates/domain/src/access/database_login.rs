@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::identity::session;
 use crate::access::role::Role;
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::RELEASE_0_2;
 use crate::group::Group;
 use crate::ids::{LoginId, SessionId, Stamp, TenantId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
@@ -226,7 +226,6 @@ impl Order {
                     .detail(move || login.to_string()),
             Order::Report { agent, statuses } =>
                 Description::new(RELEASE_0_2, "login.report", Requirement::Agent(agent), Effect::Plain)
-                    .since_if(RELEASE_0_3, statuses.values().any(|status| matches!(status, Status::ReadyWithWarning(_))))
                     .detail(move || format!("{} changed", statuses.len())),
         }
     }

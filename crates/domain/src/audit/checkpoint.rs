@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit;
 use crate::backup::{DAY_MS, policy};
-use crate::cluster::version::{self, RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{self, RELEASE_0_2};
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
@@ -199,7 +199,6 @@ impl Order {
         match self {
             Order::Configure { retention_days, every_ms, stores } =>
                 Description::new(RELEASE_0_2, "audit.configure", on_fleet(ChangeCluster), Effect::Plain)
-                    .since_if(RELEASE_0_3, !stores.is_empty())
                     .detail(move || {
                         let retention = retention_days.map(|days| format!("retention {days} days"));
                         let every = every_ms.map(|ms| format!("checkpoint every {} s", ms / 1_000));

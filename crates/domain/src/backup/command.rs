@@ -133,19 +133,15 @@ impl Command {
         match self {
             Command::AddStore(order) =>
                 Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))
-                    .since_if(RELEASE_0_2, order.copy_of.is_some())
-                    .since_if(RELEASE_0_4, order.needs_release_0_4())
                     .detail(move || match &order.copy_of {
                         Some(original) => format!("{} as a copy of {original}", order.url),
                         None => format!("{} in {}", order.url, order.region),
                     }),
             Command::RemoveStore(order) =>
                 Description::new(RELEASE_0_1, "store.remove", on_fleet(ChangeCluster), Effect::Store(&order.name))
-                    .since_if(RELEASE_0_4, order.holds_registry_backups)
                     .detail(move || if order.force { "forced" } else { "" }.to_owned()),
             Command::CheckStore(order) =>
                 Description::new(RELEASE_0_2, "store.check", on_fleet(ChangeCluster), Effect::AddsStore(order))
-                    .since_if(RELEASE_0_4, order.needs_release_0_4())
                     .detail(move || format!("{} in {}", order.url, order.region)),
             Command::ReportStoreCheck(report) =>
                 Description::new(RELEASE_0_2, "store.check_report", Requirement::Agent(&report.agent), Effect::Plain)
@@ -154,7 +150,6 @@ impl Command {
                 Description::new(RELEASE_0_2, "store.copy_report", Requirement::Agent(&report.agent), Effect::Plain),
             Command::ReportWalArchive(report) =>
                 Description::new(RELEASE_0_1, "wal_archive.report", Requirement::Agent(&report.agent), Effect::Plain)
-                    .since_if(RELEASE_0_4, matches!(report.news, wal_archive::News::Bases(_)))
                     .detail(move || report.archive.folder()),
             Command::RequestBaseJob(order) => {
                 let name = if order.job == bases::Job::Create { "base_backup.create" } else { "base_backup.verify" };
@@ -207,7 +202,6 @@ impl Command {
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
                     .since_if(RELEASE_0_5, order.drop_slots)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
                     .since_if(RELEASE_0_5, order.refuses_older_schema || order.refuses_reused_ids)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
@@ -218,7 +212,6 @@ impl Command {
                 let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
                 Description::new(RELEASE_0_1, "tenant.clone", on_fleet(CreateTenant), effect)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
                     .detail(move || detail::of_clone(order.slug.as_str(), &order.point, &order.original))
             }
             Command::Undelete(order) =>
@@ -232,9 +225,6 @@ impl Command {
             Command::Import(order) =>
                 Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_2, order.create.needs_release_0_2())
-                    .since_if(RELEASE_0_3, order.follow.is_some())
-                    .since_if(RELEASE_0_4, order.rehearsal)
                     .checked_as("tenant.import")
                     .detail(move || order.create.slug.to_string()),
             Command::Recover(order) => {
@@ -256,21 +246,17 @@ impl Command {
                 let effect = Effect::Relocates("tenant.move", order.to.as_ref());
                 Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.operation.to_string())
             }
             Command::PlanMove(order) =>
                 Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .checked_as("tenant.plan_move")
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
                 Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_4, order.compare_only)
                     .detail(move || if order.compare_only { "compare only" } else if order.force { "forced" } else { "" }.to_owned()),
             Command::SetMoveHold(order) => {
                 let name = if order.hold { "move.hold" } else { "move.end_hold" };
@@ -292,8 +278,6 @@ impl Command {
                 };
                 Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.group.to_string())
             }
@@ -312,26 +296,21 @@ impl Command {
                 let effect = Effect::Copies(&order.clone.original, Some(order.clone.slug.as_str()));
                 Description::new(RELEASE_0_2, name, on_fleet(CreateTenant), effect)
                     .accepting(order.clone.accept_differences)
-                    .since_if(RELEASE_0_3, order.clone.point == restore::Point::LatestTime)
-                    .since_if(RELEASE_0_3, rules.is_some_and(|rules| rules.needs_release_0_3()))
                     .implies_if(&["tenant.clone"], rules.is_some_and(|rules| rules.keep_everything()))
                     .detail(move || order.summary())
             }
             Command::ExportMasked(order) => {
                 let requirement = on_tenant(ExportTenant, &order.start.tenant);
                 Description::new(RELEASE_0_2, "tenant.export_masked", requirement, Effect::Plain)
-                    .since_if(RELEASE_0_3, order.mask.rules.needs_release_0_3())
                     .implies_if(&["tenant.export"], order.mask.rules.keep_everything())
                     .detail(move || format!("{}; {}", order.start.operation, order.mask.rules.summary()))
             }
             Command::DraftMaskRules(order) =>
                 Description::new(RELEASE_0_2, "mask.draft", on_tenant(ChangeTenant, &order.start.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_3, order.rules.as_ref().is_some_and(|rules| rules.needs_release_0_3()))
                     .detail(move || order.start.operation.to_string()),
             Command::SetCopyExpiry(order) => {
                 let name = if order.go_live { "tenant.go_live" } else { "tenant.set_expiry" };
                 Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_3, order.go_live)
                     .implies_if(&["tenant.delete"], order.lifetime_ms.is_some())
                     .detail(move || match order.lifetime_ms {
                         _ if order.go_live => String::new(),

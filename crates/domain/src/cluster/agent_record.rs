@@ -260,10 +260,9 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
     let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);
     let key_ring = state.keys.ring.clone().filter(|_| is_readable);
     let mut group = group.clone();
-    // Omit the fields that cluster version 9 added, because earlier releases cannot read a record with those fields.
-    // Nothing is lost: the agent reports these fields again after a restore.
+    // Leave out what the agent reports again after a restore.
     for member in &mut group.members {
-        member.facts.remove_version_9_fields();
+        member.facts.remove_unrecorded_fields();
     }
     Some((
         group.modified,

@@ -80,7 +80,7 @@ pub struct Member {
 
 impl Member {
     /// Explains a missing capability if the agent has never reported, and so may well have the capability. The text is
-    /// stored in refusals, so it is `None` while a node of release 0.3 may apply the same command.
+    /// stored in refusals, so it is `None` when a log of release 0.3 or earlier is replayed.
     pub fn never_reported(&self, state: &State) -> Option<String> {
         let is_new_text = state.cluster.version >= version::RELEASE_0_4;
         (is_new_text && self.status == MemberStatus::Joining)
@@ -144,8 +144,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Removes the fields that were added in cluster version 9 or later, because earlier releases cannot read them.
-    pub fn remove_version_9_fields(&mut self) {
+    /// Removes the fields that the signed records on agents leave out.
+    pub(crate) fn remove_unrecorded_fields(&mut self) {
         self.schemas = None;
         self.config = None;
         self.icu_locales = false;

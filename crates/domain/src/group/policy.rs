@@ -61,12 +61,6 @@ impl Maintenance {
 }
 
 impl SetPolicy {
-    /// Whether any edit requires cluster version 11.
-    pub(crate) fn needs_version_11(&self) -> bool {
-        let is_new = |edit: &Edit| matches!(edit, Edit::SlowStatements(_));
-        self.edits.iter().any(is_new)
-    }
-
     /// One line for the audit log.
     pub(crate) fn summary(&self) -> String {
         let edits = self.edits.iter().map(|edit| match edit {

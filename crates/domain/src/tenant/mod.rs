@@ -261,12 +261,6 @@ pub struct Create {
     pub database_settings: database_settings::DatabaseSettings,
 }
 
-impl Create {
-    pub(crate) fn needs_release_0_2(&self) -> bool {
-        self.encrypted || self.zone.is_some() || !self.database_settings.is_empty()
-    }
-}
-
 /// The most claims that one tenant may hold.
 pub const CLAIMS_MAX: usize = 64;
 /// The most address ranges that one tenant may list.

@@ -58,8 +58,7 @@ impl Applied {
 
 impl Admission {
     /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, which happens after a
-    /// successful `SyncReplication` call. Every registry that supports `SyncReplication` also supports
-    /// `GetAdmission`, so the tasks never call a registry that is too old.
+    /// successful `SyncReplication` call.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));

@@ -97,7 +97,6 @@ async fn ask(store: &Store, name: &str, api: &Api) -> anyhow::Result<()> {
         Ok(answer) => {
             Topology::parse(answer.topology.unwrap_or_default(), name).map_err(anyhow::Error::msg)?
         }
-        Err(status) if sync::is_unsupported(&status) => Topology::default(),
         Err(status) => anyhow::bail!("{}", status.message()),
     };
     let decide = |saved: &mut Saved| {

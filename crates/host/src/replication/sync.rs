@@ -13,7 +13,7 @@ use reeve_proto::v1::{
     ErrorReason, MemberRole, ReplicationReport, SyncReplicationRequest, SyncReplicationResponse,
 };
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 use tracing::{debug, info, warn};
 
 use super::member::Member;
@@ -34,7 +34,6 @@ const URGENT_PERIOD: Duration = Duration::from_millis(25);
 /// Replaces `URGENT_PERIOD` once `is_urgent` has been true for longer than `URGENT_MAX`.
 const LASTING_PERIOD: Duration = Duration::from_millis(250);
 const URGENT_MAX: Duration = Duration::from_secs(10);
-const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
 /// A standby that has received nothing for this long expects an election.
 pub(super) const QUIET_MS: u64 = 2_000;
 /// If the registry refuses this many reports in a row, the member assumes that it was removed. A single refusal is not
@@ -68,11 +67,6 @@ pub(super) async fn call(
     Ok(api.agents().sync_replication(request).await?.into_inner())
 }
 
-/// Whether the registry is too old to support groups with standbys.
-pub(super) fn is_unsupported(status: &Status) -> bool {
-    status.code() == Code::Unimplemented || reason(status) == Some(ErrorReason::ClusterVersionTooLow)
-}
-
 fn is_removal(status: &Status) -> bool {
     matches!(reason(status), Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked))
 }
@@ -86,7 +80,6 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
         last_used: None,
         refusals: None,
         failures: 0,
-        is_old_registry: false,
         urgent_since: None,
     };
     // Oldest first.
@@ -146,7 +139,6 @@ struct Exchange<'a> {
     /// The number of consecutive refusals that suggest this member was removed, and the time of the last refusal.
     refusals: Option<(u32, Instant)>,
     failures: u64,
-    is_old_registry: bool,
     urgent_since: Option<Instant>,
 }
 
@@ -155,7 +147,6 @@ impl Exchange<'_> {
         let member = self.member;
         // Adapt the timeout, so that a slow but working registry gets the time that it needs.
         self.timeout = (call.sent.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
-        self.is_old_registry = call.result.as_ref().is_err_and(is_unsupported);
         let known = member.topology();
         if self.is_removed(&call) && !known.is_single_member() {
             member.answers.send_replace(Some(Answer {
@@ -217,7 +208,6 @@ impl Exchange<'_> {
         let urgent_period = match self.urgent_since {
             Some(since) if since.elapsed() < URGENT_MAX => URGENT_PERIOD,
             Some(_) => LASTING_PERIOD,
-            None if topology.is_single_member() && self.is_old_registry => return OLD_REGISTRY_PERIOD,
             None if topology.is_single_member() || topology.phase == Phase::Removed => {
                 return SINGLE_MEMBER_PERIOD;
             }
@@ -230,7 +220,7 @@ impl Exchange<'_> {
 
 /// Whether an answer is at least as new as the last answer that was used. If the call was sent after that last answer
 /// arrived, the new answer always counts as newer. Only overlapping calls are compared by revision. Revisions are not
-/// used in general, because a restored registry may have a lower revision, and release 0.2 sends none.
+/// used in general, because a restored registry may have a lower revision.
 fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
     last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }

@@ -27,7 +27,7 @@ pub(super) struct Topology {
     /// The lease length, or 0 for the default.
     #[serde(default)]
     pub lease_ms: u64,
-    /// The member that takes over in a switchover. Empty at other times. A registry of release 0.1 never sets it.
+    /// The member that takes over in a switchover. Empty at other times.
     #[serde(default)]
     pub switchover_target: String,
     /// A tenant of the group has a change stream.

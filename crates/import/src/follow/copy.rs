@@ -173,7 +173,7 @@ impl<'a> Run<'a> {
                 };
                 *self.stage.lock() = Stage::Confirmed;
                 let deadline = switch.closed_at().zip(self.options.max_pause);
-                let closed_at = switch.closed_at().filter(|_| self.options.records_pause);
+                let closed_at = switch.closed_at();
                 let confirm = async {
                     target.finish(&proof, closed_at.map(|at| at.elapsed())).await;
                     Ok(())

@@ -62,8 +62,6 @@ pub struct Options {
     pub accept_differences: Accept,
     /// The slots of other tools that the switch does not wait for.
     pub abandoned_slots: Vec<String>,
-    /// Whether the agent and the registry can record when the source was closed.
-    pub records_pause: bool,
 }
 
 /// The future that a fallible method of [`Caller`] or [`Loader`] returns.

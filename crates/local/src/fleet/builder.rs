@@ -50,6 +50,7 @@ pub struct Builder {
     binaries: Option<Binaries>,
     restart: RestartPolicy,
     direct: bool,
+    pub(super) lacks_root_ca_key: bool,
 }
 
 impl Builder {
@@ -72,6 +73,7 @@ impl Builder {
             binaries: None,
             restart: RestartPolicy::default(),
             direct: false,
+            lacks_root_ca_key: false,
         }
     }
 
@@ -122,6 +124,12 @@ impl Builder {
     /// Gives every agent the built-in example schemas, as folders inside the fleet's folder.
     pub fn builtin_examples(mut self) -> Builder {
         self.builtin_examples = true;
+        self
+    }
+
+    /// Creates a cluster that does not hold its root CA's key, like one that release 0.1 created.
+    pub fn without_root_ca_key(mut self) -> Builder {
+        self.lacks_root_ca_key = true;
         self
     }
 
@@ -237,8 +245,6 @@ impl Builder {
         plan.link_peers(&dir, &mut hops);
         let recipe = NodeTemplate {
             program: binaries.registry.clone(),
-            serves_web: crate::registry_program()
-                .is_ok_and(|own| own.canonicalize().ok() == binaries.registry.canonicalize().ok()),
             settings: crate::config::for_development(&self.node_settings),
             env: std::mem::take(&mut self.node_env),
         };

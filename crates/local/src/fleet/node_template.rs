@@ -19,9 +19,6 @@ pub(super) const AUTOMATIC_BACKUPS: &str = "REEVE_REGISTRY_BACKUP__AUTOMATIC";
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
-    /// False if `program` may be from an older release, which has no settings for the web listener or for automatic
-    /// backups. `env_of` then leaves out the variables for those settings.
-    pub(super) serves_web: bool,
     /// Environment variables, as `(node id, key, value)`. A variable without a node id applies to all nodes.
     pub(super) env: Vec<(Option<u64>, String, String)>,
 }
@@ -94,7 +91,7 @@ impl NodeTemplate {
         ];
         let meant = self.env.iter().filter(|(who, ..)| who.is_none_or(|who| who == node.id));
         let meant = meant.map(|(_, key, value)| (key.clone(), value.clone()));
-        defaults.into_iter().filter(|_| self.serves_web).chain(meant).collect()
+        defaults.into_iter().chain(meant).collect()
     }
 }
 

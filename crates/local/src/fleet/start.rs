@@ -8,8 +8,7 @@ use futures::future::try_join_all;
 use reeve_bootstrap::{InitOptions, Region, cluster_init};
 use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{
-    ChangeAllowedHostsRequest, ErrorReason, GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member,
-    node,
+    ChangeAllowedHostsRequest, GetClusterRequest, ListGroupsRequest, ReadLevel, Role, member, node,
 };
 
 use super::node_template::{NodeTemplate, dial, listen_addresses, peers};
@@ -39,11 +38,24 @@ impl Builder {
             peers: peers(first),
             settings: recipe.settings.clone(),
         })?;
+        if self.lacks_root_ca_key {
+            remove_root_ca_key(&dir.join("n1/data/bootstrap.json"))?;
+        }
         for node in plan.nodes.iter().skip(1) {
             recipe.write_config(plan, node, dir)?;
         }
         Ok(())
     }
+}
+
+/// Keeps only the issuing CA's key in a bootstrap file, and removes the file's checksum.
+fn remove_root_ca_key(path: &Path) -> Result<()> {
+    let mut file: serde_json::Value = serde_json::from_slice(&std::fs::read(path)?)?;
+    let keys = file["issuing_key_pem"].as_str().unwrap_or_default();
+    let issuing = keys.split_inclusive("-----END PRIVATE KEY-----\n").next().map(str::to_owned);
+    file["issuing_key_pem"] = issuing.into();
+    file["crc32c"] = serde_json::Value::Null;
+    Ok(std::fs::write(path, file.to_string())?)
 }
 
 impl Fleet {
@@ -83,21 +95,15 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Allows webhooks and the sinks of change streams to use the loopback address. A registry of release 0.1 has
-    /// neither feature and rejects the call. This function ignores that rejection.
+    /// Allows webhooks and the sinks of change streams to use the loopback address.
     async fn allow_loopback(&self) -> Result<()> {
         let request = ChangeAllowedHostsRequest {
             request_id: "allow-loopback".to_owned(),
             add: vec!["loopback".to_owned()],
             ..Default::default()
         };
-        let Err(status) = self.api().webhooks().change_allowed_hosts(request).await else {
-            return Ok(());
-        };
-        let reason = reeve_proto::error::info(&status).reason;
-        let is_too_old =
-            status.code() == tonic::Code::Unimplemented || reason == ErrorReason::ClusterVersionTooLow;
-        ensure!(is_too_old, "cannot allow loopback for webhooks and sinks: {status}");
+        let changed = self.api().webhooks().change_allowed_hosts(request).await;
+        changed.context("cannot allow loopback for webhooks and sinks")?;
         Ok(())
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_domain::audit::store::search::{Event, POSTGRES};
 use reeve_domain::audit::store::{Order, Position, tenants};
-use reeve_domain::cluster::version;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, TenantId};
 use tokio::time::{Instant, sleep, timeout};
@@ -56,9 +55,8 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
     let work = async {
         loop {
             loops::begin_round();
-            let version = node.consensus.published().state.cluster.version;
             let mut sent = 0;
-            if node.consensus.is_leader() && version >= version::RELEASE_0_2 {
+            if node.consensus.is_leader() {
                 let result = match &receiver {
                     Some(receiver) => round(&node, receiver, &mut progress).await,
                     None => Ok(0),

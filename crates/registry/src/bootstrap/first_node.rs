@@ -32,7 +32,7 @@ pub struct Bootstrap {
     pub cluster_id: String,
     pub root_ca_pem: String,
     pub issuing_chain_pem: String,
-    /// The issuing CA's key. The root CA's key may follow it as a second PEM block. Release 0.1 ignores that block.
+    /// The issuing CA's key. The root CA's key may follow it as a second PEM block.
     #[serde(deserialize_with = "wiped")]
     issuing_key_pem: Zeroizing<String>,
     pub admin: String,
@@ -145,8 +145,7 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapC
     let version = reeve_consensus::release::known().max;
     let mut keys = from.issuing_key_pem.split_inclusive("-----END PRIVATE KEY-----\n");
     let issuing_key = root.seal(ISSUING_KEY, keys.next().unwrap_or_default().as_bytes())?;
-    let root_ca_key = keys.next().filter(|_| version >= reeve_domain::cluster::version::RELEASE_0_2);
-    let root_ca_key = root_ca_key.map(|key| root.seal(ROOT_CA_KEY, key.as_bytes())).transpose()?;
+    let root_ca_key = keys.next().map(|key| root.seal(ROOT_CA_KEY, key.as_bytes())).transpose()?;
     Ok(BootstrapCluster {
         cluster: Name::parse(&from.cluster).context("cluster")?,
         cluster_id: from.cluster_id,

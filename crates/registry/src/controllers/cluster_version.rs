@@ -1,4 +1,5 @@
-//! Raises the cluster version once every registry node runs a binary that supports the next version.
+//! Raises the cluster version once every registry node runs a binary that supports the next version. Stops this
+//! node if another one is too old for it.
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut rounds = Rounds::every(EVERY, &node, &stop);
     let mut waits = None;
     while let Some(role) = rounds.next().await {
+        node.consensus.stop_if_a_peer_is_too_old();
         match role {
             NodeRole::Leader => round(&node, &mut waits).await,
             NodeRole::Follower => waits = None,

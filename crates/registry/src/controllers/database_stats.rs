@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::group::usage::Load;
 use reeve_domain::monitoring::errors::ErrorCheck;
 use reeve_domain::monitoring::health::{DatabaseMeasurements, Growth};
@@ -127,19 +126,18 @@ impl DatabaseStatsTracker {
     }
 
     /// Records each tenant's use of the disk, and whether the tenant's quota blocks growth. The values come from the
-    /// primary's report. Fields that an older node cannot read are set only once the cluster `version` has them.
-    pub fn note_growth<'a>(&self, loads: impl Iterator<Item = (&'a TenantId, &'a Load)>, version: u32) {
+    /// primary's report.
+    pub fn note_growth<'a>(&self, loads: impl Iterator<Item = (&'a TenantId, &'a Load)>) {
         let at = wall();
         self.this_term(|own| {
             for (tenant, load) in loads {
                 if let Some(known) = own.stats.get_mut(tenant) {
-                    let newer = if version >= RELEASE_0_4 { *load } else { Load::default() };
                     known.growth = Some(Growth {
                         at,
                         size_bytes: load.size_bytes,
                         is_blocked: load.growth_blocked,
-                        size_age_s: newer.size_age_s,
-                        temp_file_bytes: newer.temp_file_bytes.unwrap_or_default(),
+                        size_age_s: load.size_age_s,
+                        temp_file_bytes: load.temp_file_bytes.unwrap_or_default(),
                     });
                 }
             }

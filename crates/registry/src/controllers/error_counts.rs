@@ -21,7 +21,7 @@ use super::rounds::Rounds;
 use crate::{NodeContext, policy};
 
 const EVERY: Duration = Duration::from_secs(2);
-/// How long to wait for the agents' answers. Older agents poll for questions once a second.
+/// How long to wait for the agents' answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_ANSWER: &str = "its agent did not answer";
@@ -53,9 +53,6 @@ pub(super) async fn ask(
 ) -> Result<v1::MemberActivity, &'static str> {
     if state.is_silent(&member.name) {
         return Err("its agent is not reporting");
-    }
-    if !member.facts.steps.contains(errors::CAPABILITY) {
-        return Err("its agent is too old to count errors, and must be upgraded");
     }
     let deadline = deadline.min(Instant::now() + ANSWER_TIMEOUT);
     match timeout_at(deadline, node.usage.ask(member.name.clone(), question)).await {

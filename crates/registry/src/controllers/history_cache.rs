@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Shared;
 
 const KEEP: Duration = Duration::from_secs(30);
-/// How long to wait for an agent's answer. Older agents poll for such requests once a second.
+/// How long to wait for an agent's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A full cache takes about 33 MB. While the cache is full, new answers are not cached.
 const ENTRIES_MAX: usize = 1_000;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use reeve_domain::cluster::keys::{self, Kind, Order, Purpose, rewrap};
-use reeve_domain::cluster::version;
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::{Edit, KeyProvider};
 use tokio_util::sync::CancellationToken;
@@ -70,7 +69,6 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
         let edit = Edit { add: vec![Kind::Root], ..Edit::default() };
         return stage(node, state, edit, "scheduled").await.context("the scheduled rotation failed");
     } else if let Some(ring) = state.keys.ring.as_ref().filter(|ring| ring.provider.is_kms_alias())
-        && state.cluster.version >= version::RELEASE_0_3
         && is_over(progress.next_attempt)
     {
         progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);

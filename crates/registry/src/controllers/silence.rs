@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use reeve_domain::Command;
-use reeve_domain::cluster::version;
 use reeve_domain::group::silence::{Detector, ROUND_MS, Report};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -19,9 +18,6 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let mut rounds = Rounds::after_pause(Duration::from_millis(ROUND_MS), &node, &stop);
     while rounds.next_as_leader().await {
         let published = node.consensus.published();
-        if published.state.cluster.version < version::RELEASE_0_3 {
-            continue;
-        }
         if term != node.consensus.term() {
             (term, detector) = (node.consensus.term(), Detector::default());
         }

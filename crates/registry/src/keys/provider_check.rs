@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use reeve_domain::State;
 use reeve_domain::cluster::keys::{self, Order, Provider, Ring};
-use reeve_domain::cluster::version;
 use reeve_storage::store::error_chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -81,7 +80,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         }
         let is_news = error.is_empty() != reported.is_empty()
             || (error != reported && reported_at.elapsed() > REWORD_AFTER);
-        if is_news && state.cluster.version >= version::RELEASE_0_3 {
+        if is_news {
             (reported_at, due) = (Instant::now(), Instant::now() + WHILE_FAILING);
             if let Err(error) =
                 follow::propose(node, Order::ReportProvider { node: node.node_id, error }).await

@@ -304,11 +304,7 @@ fn evaluate(
         let resource = tenant.map(|id| Resource::of_id(state, id)).unwrap_or_default();
         tally.count(Verdict::NeedsApproval(ACCESS_REQUEST.into()), name, &resource)?;
     }
-    // Set these fields only once every node runs release 0.3 or later. They are part of the approval's hash, and an
-    // older leader would compute the hash without them.
-    if let Some(need) = &mut tally.need
-        && state.cluster.version >= version::RELEASE_0_3
-    {
+    if let Some(need) = &mut tally.need {
         if let Some(channel) = effects.channel.as_ref().and_then(|name| state.schemas.get(name)) {
             need.files = Some(data_loss::fingerprint(channel));
         }
@@ -322,8 +318,8 @@ fn evaluate(
             false => principal.anew,
         };
     }
-    // A push takes several calls, but needs only one approval. An older leader would ask for one approval per call.
-    if tally.need.is_some() && state.cluster.version >= version::RELEASE_0_4 {
+    // A push takes several calls, but needs only one approval.
+    if tally.need.is_some() {
         match command {
             // Uploaded chunks have no effect until a push names their hashes.
             Command::UploadSchemaChunks(_) => {

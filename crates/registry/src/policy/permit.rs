@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use reeve_domain::access::principal::Principal;
 use reeve_domain::access::role::{self, Action, Decision, Role, Scope};
-use reeve_domain::cluster::version;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::machine::operation::{self, Report};
 use reeve_domain::{Actor, NodeId, State, Tenant, TenantId};
@@ -111,8 +110,7 @@ pub fn authorize_role<'a>(
     if principal.revoked || principal.anew.is_some_and(|then| caller.is_from_before(then)) {
         return Err(Denied::Revoked(principal.id.clone()));
     }
-    let may_request =
-        role::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
+    let may_request = role::may_request(principal.role, action);
     if !role::allows(principal.role, action) && !may_request {
         return Err(Denied::WrongRole { role: principal.role, action });
     }

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use reeve_domain::Command;
 use reeve_domain::access::policy::{Order, RefusedCall};
 use reeve_domain::access::role::Action;
-use reeve_domain::cluster::version;
 use reeve_pki::network;
 
 use super::{Caller, decide, propose};
@@ -109,7 +108,6 @@ async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String
     // form.
     let own = Caller::new(Some(node.signer.spiffe()), None, address);
     let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
-    let permit = permit.filter(|_| published.state.cluster.version >= version::RELEASE_0_2);
     drop(published);
     if let Some(permit) = permit {
         let command = Command::Policy(Order::RecordRefusal(RefusedCall {

@@ -81,7 +81,7 @@ fn state() -> State {
     state.cluster.name = "hospital".into();
     state.cluster.id = "c1".into();
     state.policy_rev = 1;
-    state.cluster.version = reeve_domain::cluster::version::RELEASE_0_3;
+    state.cluster.version = reeve_domain::cluster::version::SUPPORTED;
     for role in Role::ALL {
         principal::admit(&mut state, Stamp(1), id(role), role, Scope::Fleet);
     }

@@ -97,10 +97,10 @@ impl<'a> Provider<'a> {
 
     /// Starts a device flow. `verifier` is a random string for PKCE. It becomes part of the secret that the CLI sends
     /// with each poll. The node therefore stores nothing, and any node can finish the flow.
-    pub async fn start_device(&self, verifier: Option<&str>) -> Result<DeviceCode, Error> {
+    pub async fn start_device(&self, verifier: &str) -> Result<DeviceCode, Error> {
         let uses_pkce =
             self.sso.device_pkce && self.issuer.supports("code_challenge_methods_supported", "S256");
-        let verifier = verifier.filter(|_| uses_pkce);
+        let verifier = uses_pkce.then_some(verifier);
         let challenge = verifier.map(challenge);
         let scopes = scopes(self.sso, &self.issuer.discovery);
         let mut form = vec![("scope", scopes.as_str())];

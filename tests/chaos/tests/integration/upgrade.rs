@@ -19,7 +19,7 @@ use reeve_chaos::workloads::registers::Registers;
 use reeve_chaos::workloads::steady::{SteadyWorkload, create_region};
 use reeve_client::v1::{ErrorReason, Role, TransferLeaderRequest};
 use reeve_client::{Error, grpc::reason, request_id};
-use reeve_domain::cluster::version::OLDEST;
+use reeve_domain::cluster::version::SUPPORTED;
 use reeve_local::{Fleet, ProxyMode, until};
 use reeve_pki::KeyRequest;
 
@@ -157,8 +157,8 @@ async fn old_program_also_exits_when_it_reads_the_new_version_from_a_snapshot() 
     fleet.shutdown().await
 }
 
-/// A node catches up from a snapshot twice: first at the oldest cluster version, and then at the newest version that
-/// this build supports.
+/// A node catches up from a snapshot twice: first at the cluster version of the last release, and then at the
+/// newest version that this build supports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<()> {
     let current = reeve_domain::Versions::KNOWN.max;
@@ -167,12 +167,12 @@ async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<
         snapshot_entries = 20
         trailing_entries = 5
     };
-    let before = registry().node_env(RELEASE, &OLDEST.to_string());
+    let before = registry().node_env(RELEASE, &SUPPORTED.to_string());
     let fleet = before.node_settings(settings).start().await?;
     for id in [1, 2] {
         change(&fleet, id, current).await?;
     }
-    ensure!(by_a_snapshot(&fleet).await? == OLDEST);
+    ensure!(by_a_snapshot(&fleet).await? == SUPPORTED);
     change(&fleet, 3, current).await?;
     until("the version to rise", TIMEOUT, async || {
         Ok((cluster(fleet.node(3)?).await?.cluster_version == current).then_some(()))

@@ -112,7 +112,6 @@ async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
 
 /// All alerts that match, most severe first.
 async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alerts, Failure> {
-    let is_filtered = !request.tenant.is_empty() || !request.group.is_empty();
     let request = &request;
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
@@ -120,11 +119,6 @@ async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alert
         api.alerts().list_alerts(session.ask(request)).await
     })
     .await?;
-    // A registry that runs release 0.2 silently ignores the filters. It can be recognized by its alerts, whose
-    // `message` is always empty.
-    if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
-        return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
-    }
     let mut alerts = Alerts::default();
     alerts.alerts.extend(listed.alerts.into_iter().map(Alert::from));
     alerts.freshness = Some(Freshness::of(listed.freshness));

@@ -51,18 +51,13 @@ impl From<v1::Alert> for Alert {
     fn from(alert: v1::Alert) -> Alert {
         let severity = plain(alert.severity().as_str_name(), "SEVERITY_");
         let by = alert.acknowledgement.unwrap_or_default();
-        // A registry of release 0.2 sends no message.
-        let message = match alert.message.is_empty() {
-            true => format!("{}: {}", alert.summary, alert.detail),
-            false => alert.message,
-        };
         let tenants = alert.tenants.into_iter();
         Alert {
             tenants: tenants
                 .map(|v1::AlertTenant { id, slug, message }| AlertTenant { id, slug, message })
                 .collect(),
             severity,
-            message,
+            message: alert.message,
             tenant_id: alert.tenant_id,
             tenant_slug: alert.tenant_slug,
             group: alert.group,

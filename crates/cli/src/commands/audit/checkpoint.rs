@@ -171,7 +171,6 @@ struct Status {
     overdue: bool,
     error: Option<String>,
     stores: Vec<Store>,
-    /// `None` if the registry runs release 0.2, which does not send this field.
     verification: Option<Verification>,
 }
 

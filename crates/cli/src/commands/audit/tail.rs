@@ -13,7 +13,6 @@ use crate::output::format::OutputFormat;
 use crate::output::{Show, printable_lines};
 use crate::session::Session;
 
-const FLEET: &str = "fleet";
 /// A shard is the audit log of one tenant, or of the fleet. This special shard name requests the records of all shards
 /// in one stream. A position in that stream is a registry revision, because sequence numbers count only within a
 /// shard.
@@ -40,11 +39,6 @@ pub struct Args {
 pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     let named = args.shard.as_deref().unwrap_or(ALL);
     let (mut shard, mut records) = match newest(session, named, args.limit).await {
-        // An older node rejects both "*" and slugs as shard names.
-        Err(failure) if failure.field.as_deref() == Some("shard") && named == ALL => {
-            session.complain("warning: this registry is too old to list all shards; showing the fleet shard");
-            (FLEET.to_owned(), newest(session, FLEET, args.limit).await?)
-        }
         Err(failure) if failure.field.as_deref() == Some("shard") => {
             let id = tenant::get(session, named).await?.0.id;
             let records = newest(session, &id, args.limit).await?;

@@ -170,14 +170,8 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
 }
 
 /// Fetches a tenant's backup summary: its store, its last backup, and the old databases that were kept after restores.
-/// The summary is empty if the registry is too old to support backups.
 pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
-    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
-    match session.api()?.backups().list_backups(session.ask(request)).await {
-        Ok(listed) => Ok(listed.into_inner().summary.unwrap_or_default()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(v1::BackupSummary::default()),
-        Err(status) => Err(status.into()),
-    }
+    Ok(list(session, tenant).await?.summary.unwrap_or_default())
 }
 
 pub(crate) async fn list(session: &Session, tenant: &str) -> Result<v1::ListBackupsResponse, Failure> {

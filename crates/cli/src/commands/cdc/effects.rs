@@ -136,10 +136,7 @@ fn moved(streams: &[&v1::Stream]) -> Vec<String> {
             _ => ("are", format!("{name}; see `reeve cdc ls`")),
         };
         let what = match (state, is_idle) {
-            (Streaming, _) => {
-                "would continue without a gap, unless a sink is down or an agent is too old (not checked)"
-                    .to_owned()
-            }
+            (Streaming, _) => "would continue without a gap, unless a sink is down (not checked)".to_owned(),
             (_, true) => format!("{is} not running ({why})"),
             (_, false) => format!(
                 "{is} not streaming ({why}), and would have a gap unless that changes before the switch"

@@ -77,8 +77,7 @@ impl From<v1::Stream> for Stream {
             group: wire.group,
             sink: wire.sink,
             region: wire.region,
-            // A registry node that runs release 0.2 does not send `table_count`.
-            table_count: wire.tables.len().max(wire.table_count as usize),
+            table_count: wire.table_count as usize,
             tables: wire.tables,
             credential_kinds: wire.credential_kinds,
             overlap_end_time: time(wire.overlap_end_time),

@@ -244,8 +244,7 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
     Ok(fleet.api().tenants().list_tenants(request).await?.into_inner().tenants)
 }
 
-/// Creates a sign-in link for the console, or returns `None` if the call fails. For example, a fleet that was
-/// persisted by an earlier release refuses the call until it has raised its cluster version.
+/// Creates a sign-in link for the console, or returns `None` if the call fails.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::access::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };

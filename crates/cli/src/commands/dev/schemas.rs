@@ -1,10 +1,8 @@
 //! The schemas of `reeve dev` and `reeve demo`: the examples, and the user's own migration folders.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use reeve_client::v1::ErrorReason;
+use anyhow::{Result, anyhow, ensure};
 use reeve_domain::values::Name;
 use reeve_local::{Builder, EXAMPLE_CHANNELS, Fleet};
 use reeve_schema::{Folder, Layout, Options};
@@ -14,10 +12,6 @@ use crate::failure::Failure;
 
 /// The channel name to use if `--schema` gives only a folder.
 const DEFAULT_CHANNEL: &str = "app";
-/// How long to retry a push.
-/// A fleet persisted by an earlier release refuses pushes until it raises its cluster version.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
-const UPGRADE_POLL: Duration = Duration::from_millis(200);
 
 /// A value of `--schema`.
 #[derive(Clone, Debug)]
@@ -49,16 +43,9 @@ impl UserSchema {
         // Let the push replace migrations: with `--persist`, the user may have corrected a migration that failed in
         // an earlier run. A migration that has been applied is never replaced.
         let options = PushOptions { replace: true, ..Default::default() };
-        let deadline = Instant::now() + UPGRADE_TIMEOUT;
-        loop {
-            let Err(failure) = push_folder(fleet.api(), &self.channel, &self.folder, &options).await else {
-                return Ok(());
-            };
-            if failure.reason != Some(ErrorReason::ClusterVersionTooLow) || Instant::now() > deadline {
-                bail!("{}", failure.doing(format!("schema {} was not pushed", self.channel)));
-            }
-            tokio::time::sleep(UPGRADE_POLL).await;
-        }
+        let pushed = push_folder(fleet.api(), &self.channel, &self.folder, &options).await;
+        let not_pushed = format!("schema {} was not pushed", self.channel);
+        pushed.map(drop).map_err(|failure| anyhow!("{}", failure.doing(not_pushed)))
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(group) if group.external.is_some() => return session.print(&group),
         // Show replication for a group with one member only if the group is blocked. That can happen after the
         // registry is restored from a backup: the group may wait for a standby that the restored registry does not
-        // list. Ignore errors, because an older registry does not implement `GetReplication`.
+        // list.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());
@@ -81,12 +81,11 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     session.print(&WithDisks::new(GroupDetail { group, replication }, usage))
 }
 
-/// Fetches the group's disk usage. Empty if the registry does not respond, or is too old to report it.
+/// Fetches the group's disk usage. Empty if the registry does not respond.
 async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageResponse, Failure> {
     let request = v1::GetGroupUsageRequest { group: group.to_owned() };
     match session.api()?.usage().get_group_usage(brief(session, request)).await {
         Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
         Err(status) => {
             let failure = Failure::from(status).doing("the disks were not checked");
             session.complain(&format!("warning: {failure}"));

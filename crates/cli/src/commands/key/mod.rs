@@ -177,10 +177,7 @@ async fn list(session: &Session) -> Result<v1::ListKeysResponse, Failure> {
 
 /// Whether a new node needs the root.key that the cluster was created with.
 pub(crate) async fn needs_first_file(session: &Session) -> Result<bool, Failure> {
-    match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
-        response => Ok(response?.into_inner().first_file),
-    }
+    Ok(list(session).await?.first_file)
 }
 
 async fn show(session: &Session, is_dry_run: bool) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use reeve_domain::machine::frozen_text::{NOT_CHECKED, TO_REVIEW};
 use serde::Serialize;
 
 use crate::commands::tenant::export;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, refused};
 use crate::output::{Page, Show};
 use crate::session::Session;
 use crate::transfer;
@@ -107,18 +107,6 @@ pub fn warn_of_unchecked<'a>(
         session.complain(&format!("  {NOT_CHECKED}{what}"));
     }
     (unchecked, others)
-}
-
-/// Converts an RPC error to a failure. For `Unimplemented`, the failure explains that the registry is too old.
-pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
-    move |status| match status.code() {
-        tonic::Code::Unimplemented => too_old(what),
-        _ => Failure::from(status).doing(what),
-    }
-}
-
-pub(crate) fn too_old(what: impl Into<String>) -> Failure {
-    Failure::too_old(what, "this command")
 }
 
 #[derive(Serialize)]

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_domain::cluster::version::RELEASE_0_3;
 
 use self::view::{Plan, Staying};
 use crate::args::dry_run::DryRunArgs;
@@ -62,9 +61,6 @@ pub struct Rebalance {
 }
 
 pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
-    if session.cluster_version().await? < RELEASE_0_3 {
-        return Err(Failure::too_old(NOT_MOVED, "`reeve rebalance`"));
-    }
     let options = MoveArgs {
         offline: false,
         online_only: true,

@@ -148,13 +148,7 @@ async fn list_down_scripts(session: &Session, target: &Target) -> Result<String,
     let response = response.map_err(|status| schema::refused(status, STAYS))?;
     let planned = response.into_inner().rollout.unwrap_or_default();
     let versions = schema::Versions::of(session, &planned.channel).await?;
-    let mut numbers = planned.down_versions;
-    // An older registry does not report which down scripts it will run. Assume that it runs the down script of every
-    // version in the rollout's range.
-    if planned.from_version_name.is_empty() && numbers.is_empty() {
-        numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
-    }
-    let scripts = schema::way_back::down_scripts(session, &versions, numbers).await;
+    let scripts = schema::way_back::down_scripts(session, &versions, planned.down_versions).await;
     let heading =
         format!("The tenants of {} go back to the versions they had before {}", planned.channel, planned.id);
     schema::way_back::list(session, &versions, &heading, &scripts);

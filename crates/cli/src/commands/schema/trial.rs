@@ -27,16 +27,10 @@ pub(super) struct Check {
 /// `Ok(Err(reason))` if a trial is not possible. Any other refusal is a `Failure`.
 pub(crate) fn started(response: Result<String, tonic::Status>) -> Result<Result<String, String>, Failure> {
     match response.map_err(Failure::from) {
-        Ok(id) if id.is_empty() => {
-            Ok(Err("the registry is too old to try the files on a scratch database".to_owned()))
-        }
         Ok(id) => Ok(Ok(id)),
         Err(failure) => match (failure.reason, failure.field.as_deref()) {
             (Some(ErrorReason::NoCapacity), _) | (_, Some("region")) => {
                 Ok(Err("no server can host a scratch database".to_owned()))
-            }
-            (Some(ErrorReason::ClusterVersionTooLow), _) => {
-                Ok(Err("a trial on a scratch database needs cluster version 11".to_owned()))
             }
             (Some(ErrorReason::PermissionDenied), _) => {
                 Ok(Err("a policy denies you the action schema.try, or allows it only after an approval"

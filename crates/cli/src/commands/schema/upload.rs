@@ -102,13 +102,6 @@ pub(super) async fn plan<'a>(
     let plan = api.schemas().push_schema(options.request(push.clone())).await?.into_inner();
     let missing = plan.missing_chunk_hashes.iter();
     let missing: Vec<Vec<u8>> = missing.filter_map(|hash| packed.chunks.remove(hash)).collect();
-    if push.options.is_some()
-        && plan.schema.as_ref().is_some_and(|schema| schema.new_tenant_version.is_none())
-    {
-        return Err(
-            Failure::error("the registry is too old for this layout or these flags", "").fix("upgrade it")
-        );
-    }
     let upload_bytes = missing.iter().map(|chunk| chunk.len() as u64).sum();
     Ok(Planned { api, options, request: push, missing, upload_bytes, plan })
 }

@@ -70,11 +70,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
         Severity::Critical => Level::Failure,
         Severity::Warning | Severity::Unspecified => Level::Warning,
     };
-    let mut what = match alert.message.as_str() {
-        // An older registry sends no message.
-        "" => format!("{} on {}: {}", alert.kind, alert.subject, alert.detail),
-        message => format!("{}: {message}", alert.kind),
-    };
+    let mut what = format!("{}: {}", alert.kind, alert.message);
     if alert.acknowledgement.is_some() {
         what.push_str(" (acknowledged)");
     }

@@ -5,14 +5,12 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use reeve_client::v1;
 use reeve_convert::time::duration;
-use reeve_domain::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use reeve_proto::paging;
 use serde::Serialize;
 
 use crate::args::confirm::{Confirmation, confirmed};
 use crate::args::dry_run::DryRunArgs;
-use crate::commands::mask::{refused, too_old};
-use crate::failure::Failure;
+use crate::failure::{Failure, refused};
 use crate::output::{self, Page, Show, col, table, time, to_the_second};
 use crate::session::{self, Session};
 
@@ -180,7 +178,6 @@ pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
             "your application's jobs will run in {slug}, and may contact the people in its data"
         ),
     };
-    check_cluster_version(session, RELEASE_0_3, &confirmation.stays).await?;
     let request = v1::SetCopyExpiryRequest {
         confirm: confirmed(args.confirm, &confirmation, args.trial)?,
         request_id: session.request_id(),
@@ -192,21 +189,4 @@ pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
     response.map_err(refused(confirmation.stays))?;
     args.trial.print(session, format!("{slug} would go live"), LiveTenant { tenant_id, slug })
-}
-
-/// Fails if the registry is too old to expire copies. Such a registry would ignore `--expire-after` and keep the copy.
-pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), Failure> {
-    let request = v1::ListCopiesRequest { page_size: 1, ..Default::default() };
-    let listed = session.api()?.masks().list_copies(session.ask(request)).await;
-    listed.map_err(refused(not_done))?;
-    check_cluster_version(session, RELEASE_0_2, not_done).await
-}
-
-/// Fails if the cluster version is below `needed`. In such a cluster, some nodes may still run an older release, and
-/// the next call could reach a node that lacks the feature.
-async fn check_cluster_version(session: &Session, needed: u32, not_done: &str) -> Result<(), Failure> {
-    match session.cluster_version().await? >= needed {
-        true => Ok(()),
-        false => Err(too_old(not_done)),
-    }
 }

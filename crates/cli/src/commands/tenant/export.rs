@@ -99,7 +99,7 @@ async fn start(
     let request =
         v1::ExportMaskedRequest { request_id, tenant, rules: Some(rules), secret_key, validate_only };
     let response = session.api()?.masks().export_masked(session.ask(request)).await;
-    Ok(response.map_err(mask::refused(not_exported))?.into_inner().operation)
+    Ok(response.map_err(refused(not_exported))?.into_inner().operation)
 }
 
 /// Prints the agent's warnings about anything that a plain `pg_restore` will not restore. For a masked export, also

@@ -170,9 +170,5 @@ pub async fn fetch(
         api.tenants().list_tenants(session.ask(request)).await
     })
     .await?;
-    // An older registry ignores `with_overviews`, and sends no overviews.
-    if request.with_overviews && all.overviews.len() != all.tenants.len() {
-        return Err(Failure::too_old("the tenants were not listed", "the health and load columns"));
-    }
     Ok(all)
 }

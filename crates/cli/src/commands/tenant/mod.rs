@@ -190,7 +190,7 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
         Some(running) => Some(running),
         None => operations.into_iter().next(),
     };
-    let health = health(&tenant.id, session).await?;
+    let health = Some(health(&tenant.id, session).await?);
     session.print(&Status {
         health,
         growth: growth(&tenant, session).await,
@@ -229,12 +229,8 @@ async fn growth(tenant: &v1::Tenant, session: &Session) -> Option<Growth> {
     })
 }
 
-/// Fetches the tenant's health. `None` if the registry is too old to report it.
-async fn health(id: &str, session: &Session) -> Result<Option<Health>, Failure> {
+/// Fetches the tenant's health.
+async fn health(id: &str, session: &Session) -> Result<Health, Failure> {
     let request = v1::GetHealthRequest { tenant: id.to_owned(), ..Default::default() };
-    match session.api()?.databases().get_health(session.ask(request)).await {
-        Ok(answer) => Ok(Some(Health::from(answer.into_inner()))),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
-        Err(status) => Err(status.into()),
-    }
+    Ok(Health::from(session.api()?.databases().get_health(session.ask(request)).await?.into_inner()))
 }

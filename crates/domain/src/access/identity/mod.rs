@@ -146,7 +146,6 @@ impl Command {
             // The caller's credential is an ID token, which the node verified before it proposed this command.
             Command::SignIn(order) =>
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
-                    .since_if(RELEASE_0_3, order.details.is_some())
                     .detail(move || order.summary()),
             Command::Touch(_) =>
                 Description::new(RELEASE_0_2, "session.use", on_fleet(KnowSelf), Effect::Plain),

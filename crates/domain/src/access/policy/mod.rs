@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use resource::Resource;
 
 use self::approval::Approval;
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::RELEASE_0_2;
 use crate::digest::{self, Hash};
 use crate::ids::{ApprovalId, Revision, Stamp, TenantId};
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
@@ -112,7 +112,6 @@ impl Order {
                 Description::new(RELEASE_0_2, "policy.remove", on_fleet(ChangeAccess), Effect::Plain),
             Order::RequestApproval(order) =>
                 Description::new(RELEASE_0_2, "approval.request", on_fleet(KnowSelf), Effect::Plain)
-                    .since_if(RELEASE_0_3, !order.summary.is_empty() || !order.reason.is_empty())
                     .detail(move || format!("{} {}", order.action, order.target)),
             Order::Decide(order) if order.approve =>
                 Description::new(RELEASE_0_2, "approval.approve", on_fleet(CancelOperation), Effect::Approval(&order.id))

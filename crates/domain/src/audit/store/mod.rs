@@ -220,7 +220,6 @@ impl Order {
         match self {
             Order::Use(store) | Order::UseRegional(store) =>
                 Description::new(RELEASE_0_2, "audit.use_store", Requirement::Pilot, Effect::Plain)
-                    .since_if(RELEASE_0_3, matches!(self, Order::UseRegional(_)))
                     .detail(move || store.name.to_string()),
             Order::Verified(attempt) =>
                 Description::new(RELEASE_0_3, "audit.verify", Requirement::Pilot, Effect::Plain)

@@ -91,16 +91,6 @@ pub struct Add {
     pub registry_backups: Option<bool>,
 }
 
-impl Add {
-    /// Whether the order uses a service or an option that release 0.4 added.
-    pub(super) fn needs_release_0_4(&self) -> bool {
-        self.registry_backups.is_some()
-            || self.url.starts_with("gs://")
-            || self.url.starts_with("https://")
-            || self.s3.as_ref().is_some_and(S3::is_encrypted)
-    }
-}
-
 /// Removes a store from the registry. Nothing in it is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -207,7 +207,7 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::ChangeCluster;
         match self {
-            Order::Stage { purpose, ring } => {
+            Order::Stage { purpose, .. } => {
                 let name = match purpose {
                     Purpose::Rotate => "key.rotate",
                     Purpose::Retire => "key.retire",
@@ -215,7 +215,6 @@ impl Order {
                     Purpose::Recovery => "key.set_recovery_key",
                 };
                 Description::new(RELEASE_0_2, name, Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
-                    .since_if(RELEASE_0_3, ring.provider.ca_file().is_some())
             }
             Order::Activate { generation } =>
                 Description::new(RELEASE_0_2, "key.activate", Requirement::Pilot, Effect::Plain)

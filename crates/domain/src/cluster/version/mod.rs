@@ -59,6 +59,17 @@ pub fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     Err(Refusal::ClusterVersionTooLow { command: name(command), needs, is, behind: String::new() })
 }
 
+/// Refuses to propose a command while the cluster is below [`SUPPORTED`], except to raise the version, or to remove a
+/// lost node that prevents the raise. The rest of the program can therefore assume that every node runs at least the
+/// last release. Only `apply` sees lower versions, when it replays an old log.
+pub fn check_supported(state: &State, command: &Command) -> Result<(), Refusal> {
+    let is = state.cluster.version;
+    if is >= SUPPORTED || matches!(command, Command::RaiseVersion(_) | Command::RemoveNode { .. }) {
+        return Ok(());
+    }
+    Err(Refusal::ClusterVersionTooLow { command: name(command), needs: SUPPORTED, is, behind: String::new() })
+}
+
 /// Raises the cluster version, which allows that version's commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -75,18 +75,6 @@ pub struct Status {
     pub lowers_limits: bool,
 }
 
-impl Status {
-    /// Whether the status uses a field that was added in cluster version 10.
-    pub(crate) fn needs_version_10(&self) -> bool {
-        self.programs_replaced || self.lowers_limits
-    }
-
-    /// Removes the fields that were added in cluster version 10.
-    pub fn remove_version_10_fields(&mut self) {
-        (self.programs_replaced, self.lowers_limits) = (false, false);
-    }
-}
-
 /// One setting on one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

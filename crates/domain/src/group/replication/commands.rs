@@ -106,7 +106,6 @@ impl Manage {
                     None => "default".to_owned(),
                 };
                 manage(RELEASE_0_1, "group.set_durability", detail)
-                    .since_if(RELEASE_0_2, matches!(self.action, Action::ForceDurability(_)))
             }
             Action::RemoveMember(name) =>
                 manage(RELEASE_0_1, "group.remove_member", name.to_string()).checked_as("group.remove_member"),

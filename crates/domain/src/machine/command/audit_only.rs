@@ -7,7 +7,7 @@ use super::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::access::policy::approval::READ_ERRORS;
 use crate::access::principal::Validity;
 use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateReadOnlyLogin, ReadCredential};
-use crate::cluster::version::{OLDEST, RELEASE_0_1};
+use crate::cluster::version::OLDEST;
 use crate::ids::TenantId;
 use crate::machine::state::{Change, State};
 
@@ -70,8 +70,6 @@ impl AuditOnly {
             (SNAPSHOT_KEEP, None) => Requirement::Pilot,
             _ => Requirement::Never,
         };
-        Description::new(OLDEST, &self.action, requirement, Effect::Plain)
-            .since_if(RELEASE_0_1, self.validity.is_some())
-            .detail(move || self.detail.clone())
+        Description::new(OLDEST, &self.action, requirement, Effect::Plain).detail(move || self.detail.clone())
     }
 }

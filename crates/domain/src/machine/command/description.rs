@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::access::role::{Action, Role};
 use crate::backup::restore::differences::Accept;
 use crate::backup::store;
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_4, RELEASE_0_5};
+use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{ApprovalId, MaintenanceId, NodeId, OperationId, StreamId, TenantId};
 use crate::relocation::evacuation;
 use crate::schema::Push;
@@ -49,8 +49,8 @@ impl<'a> Description<'a> {
         }
     }
 
-    /// Raises the field `since` to `version` if `is_used` is true. Call this for a field or a variant that a later
-    /// release added to the command.
+    /// Raises the field `since` to `version` if `is_used` is true. Call this for a field or a variant that the
+    /// last release lacks.
     pub(crate) fn since_if(mut self, version: u32, is_used: bool) -> Self {
         if is_used {
             self.since = self.since.max(version);
@@ -60,9 +60,7 @@ impl<'a> Description<'a> {
 
     /// Raises `since` to the first cluster version that supports this value of `accept`.
     pub(crate) fn accepting(self, accept: Accept) -> Self {
-        self.since_if(RELEASE_0_2, accept == Accept::Everything)
-            .since_if(RELEASE_0_4, accept == Accept::Definitions)
-            .since_if(RELEASE_0_5, accept.allows_other_settings())
+        self.since_if(RELEASE_0_5, accept.allows_other_settings())
     }
 
     /// Sets the text that precedes the caller's reason in the audit record.

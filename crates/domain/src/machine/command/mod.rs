@@ -17,7 +17,7 @@ use crate::backup;
 use crate::cluster::bootstrap;
 use crate::cluster::bootstrap::BootstrapCluster;
 use crate::cluster::version::{
-    self, FIRST, OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RaiseVersion,
+    self, FIRST, OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, RaiseVersion,
 };
 use crate::group::replication::{self, Transition};
 use crate::group::{self, Region, ReportMember, config};
@@ -344,26 +344,21 @@ impl Command {
                     role => Effect::Credential(role, &order.tenants),
                 };
                 Description::new(OLDEST, "token.mint", requirement, effect)
-                    .since_if(RELEASE_0_3, order.external)
                     .detail(move || {
                         let kind = if order.external { "external " } else { "" };
                         format!("{kind}{} {}", order.role.as_str(), order.name)
                     })
             }
-            Command::RedeemToken(order) =>
-                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain)
-                    .since_if(RELEASE_0_3, order.external),
+            Command::RedeemToken(_) =>
+                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain),
             Command::RevokePrincipal { .. } =>
                 Description::new(OLDEST, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain),
 
             Command::CreateTenant(order) =>
                 Description::new(OLDEST, "tenant.create", on_fleet(CreateTenant), Effect::Creates(order))
-                    .since_if(RELEASE_0_1, order.locale.is_some())
-                    .since_if(RELEASE_0_2, order.needs_release_0_2())
                     .detail(move || order.slug.to_string()),
             Command::UpdateTenant(order) =>
                 Description::new(OLDEST, "tenant.update", on_tenant(ChangeTenant, &order.tenant), Effect::Updates(order))
-                    .since_if(RELEASE_0_1, order.claims.is_some())
                     .detail(move || order.summary()),
             Command::SuspendTenant { tenant, .. } =>
                 Description::new(OLDEST, "tenant.suspend", on_tenant(ChangeTenant, tenant), Effect::Plain),
@@ -371,8 +366,6 @@ impl Command {
                 Description::new(OLDEST, "tenant.resume", on_tenant(ChangeTenant, tenant), Effect::Plain),
             Command::DeleteTenant(order) =>
                 Description::new(OLDEST, "tenant.delete", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_1, order.skip_backup)
-                    .since_if(RELEASE_0_2, order.skip_drill)
                     .since_if(RELEASE_0_5, order.drop_slots)
                     .detail(move || match (order.skip_backup, order.skip_drill) {
                         (true, _) => "no final backup".to_owned(),
@@ -409,9 +402,6 @@ impl Command {
                     .detail(move || order.summary()),
             Command::PushSchema(order) =>
                 Description::new(RELEASE_0_1, "schema.push", on_fleet(PushSchema), Effect::Pushes(order))
-                    .since_if(RELEASE_0_2, !order.repair.is_empty() || order.baseline.is_some())
-                    .since_if(RELEASE_0_2, order.large_objects || !order.settings.is_empty())
-                    .since_if(RELEASE_0_3, order.settings.options.is_some())
                     .since_if(RELEASE_0_5, order.sets_new_tenants_at_once())
                     .detail(move || order.summary()),
 
@@ -432,7 +422,6 @@ impl Command {
                     .detail(move || order.summary()),
             Command::SetGroupPolicy(order) =>
                 Description::new(RELEASE_0_2, "group.set_policy", on_fleet(ChangeGroup), Effect::Group(&order.group))
-                    .since_if(RELEASE_0_3, order.needs_version_11())
                     .detail(move || order.summary()),
             Command::SetOfflineLimit(order) =>
                 Description::new(RELEASE_0_2, "group.offline", on_fleet(ChangeCluster), Effect::Group(&order.group))
@@ -443,14 +432,6 @@ impl Command {
             Command::AdvanceReplication(order) => {
                 let (name, detail) = order.summary();
                 Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain)
-                    .since_if(RELEASE_0_2, matches!(
-                        order.transition,
-                        Transition::Distrust(_)
-                            | Transition::AwaitMembers(_)
-                            | Transition::SwitchOverForUpdate { .. }
-                            | Transition::ConfirmLease { .. }
-                    ))
-                    .since_if(RELEASE_0_3, matches!(order.transition, Transition::HandOver { .. }))
                     .since_if(RELEASE_0_5, matches!(order.transition, Transition::Rebuild(_) | Transition::Trust(_)))
                     .since_if(RELEASE_0_5, order.unlogged_loss.is_some())
                     .detail(move || detail)
@@ -459,18 +440,11 @@ impl Command {
             Command::ReportMember(order) => {
                 let facts = &order.facts;
                 Description::new(OLDEST, "member.report", Requirement::Agent(&order.agent), Effect::Plain)
-                    .since_if(RELEASE_0_1, facts.schemas.is_some() || facts.config.is_some() || facts.icu_locales)
-                    .since_if(RELEASE_0_1, facts.replication || !facts.steps.is_empty())
-                    .since_if(RELEASE_0_2, facts.encryption.is_some() || facts.software.is_some())
-                    .since_if(RELEASE_0_2, facts.config.iter().any(|status| status.needs_version_10()))
-                    .since_if(RELEASE_0_3, facts.external.is_some())
                     .since_if(RELEASE_0_5, facts.external.iter().any(|server| !server.settings.is_empty()))
                     .detail(move || if facts.postgres_up { "up" } else { "down" }.to_owned())
             }
             Command::ReportFindings(order) =>
                 Description::new(OLDEST, "isolation.report", Requirement::Agent(&order.agent), Effect::Plain)
-                    .since_if(RELEASE_0_3, order.opened.iter().any(|found| found.rule.is_of_external_servers()))
-                    .since_if(RELEASE_0_4, order.opened.iter().any(|found| found.rule.is_expected()))
                     .detail(move || order.summary()),
             Command::ReportReadiness(order) =>
                 Description::new(OLDEST, "tenant.readiness", Requirement::Agent(&order.agent), Effect::Plain)
@@ -484,25 +458,9 @@ impl Command {
 
             Command::ReportStep(report) =>
                 Description::new(OLDEST, "step.report", Requirement::Agent(&report.agent), Effect::Plain)
-                    .since_if(RELEASE_0_1, report.result.is_some())
                     .since_if(RELEASE_0_5, matches!(&report.result, Some(StepResult::DatabaseLoaded(loaded)) if loaded.connections.is_some()))
-                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::ArchiveListed(_) | StepResult::StatementsCleared)))
-                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::SourceClosed(_))))
-                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::StreamsMarked(_))))
                     .since_if(RELEASE_0_5, matches!(report.result, Some(StepResult::SequencesRead(_))))
-                    .since_if(RELEASE_0_4, matches!(report.result, Some(StepResult::DatabaseTakenOver(_))))
                     .since_if(RELEASE_0_5, matches!(&report.result, Some(StepResult::DatabaseLoaded(loaded)) if !loaded.settings.is_empty()))
-                    .since_if(RELEASE_0_2, match &report.result {
-                        Some(StepResult::ServerReplaced(_)) => true,
-                        Some(StepResult::DatabaseLoaded(loaded)) =>
-                            !loaded.later_versions.is_empty() || !loaded.differences.is_empty(),
-                        _ => false,
-                    })
-                    .since_if(RELEASE_0_3, match &report.result {
-                        Some(StepResult::MovePlanned(_) | StepResult::ChangesPublished(_)) => true,
-                        Some(StepResult::BackupTaken(taken)) => taken.slot_lsn != 0 || taken.in_copy,
-                        _ => false,
-                    })
                     .detail(move || {
                         format!("{} step {} attempt {} {:?}", report.operation, report.step, report.attempt, report.outcome)
                     }),
@@ -525,9 +483,8 @@ impl Command {
                 }),
 
             Command::ReportAlerts(order) => {
-                let since = order.raised.iter().map(|alert| if alert.tenants.is_empty() { alert.kind.since() } else { RELEASE_0_3 }).max().unwrap_or(OLDEST);
+                let since = order.raised.iter().map(|alert| alert.kind.since()).max().unwrap_or(OLDEST);
                 Description::new(since, "alert.report", Requirement::Pilot, Effect::Plain)
-                    .since_if(RELEASE_0_4, order.raised.iter().any(|alert| alert.tenant.is_some()))
                     .detail(move || order.summary())
             }
             Command::NoteTold(order) =>

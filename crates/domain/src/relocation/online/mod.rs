@@ -161,10 +161,6 @@ impl Options {
         kinds.contains(&(kind, true))
     }
 
-    pub(crate) fn needs_release_0_4(&self) -> bool {
-        self.allow_major_upgrade || self.allow_no_pitr
-    }
-
     pub(crate) fn needs_release_0_5(&self) -> bool {
         self.allow_other_settings || self.allow_offline || self.drop_slots
     }

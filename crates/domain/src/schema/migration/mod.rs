@@ -24,7 +24,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use self::rollout::Rollout;
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::ids::{RolloutId, Stamp, TenantId};
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -125,7 +125,6 @@ impl Order {
                 Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Pilot, Effect::Plain),
             Order::StartRollout(order) =>
                 Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
-                    .since_if(RELEASE_0_4, order.max_errors.is_some())
                     .since_if(RELEASE_0_5, order.watch.is_some())
                     .implies(&["tenant.migrate"])
                     .since_if(RELEASE_0_5, order.accept_data_loss)
@@ -141,7 +140,6 @@ impl Order {
             Order::AdvanceRollout(order) => {
                 let (name, detail) = order.summary();
                 Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain)
-                    .since_if(RELEASE_0_4, matches!(order.next, rollout::Move::ErrorsChecked { .. }))
                     .detail(move || detail)
             }
             Order::BuildTemplate(order) =>
@@ -149,7 +147,6 @@ impl Order {
                     .detail(move || order.summary()),
             Order::ExecRollout(order) =>
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
-                    .since_if(RELEASE_0_4, order.start.max_errors.is_some())
                     .since_if(RELEASE_0_5, order.start.watch.is_some())
                     .implies(&["tenant.migrate", "tenant.export"])
                     .since_if(RELEASE_0_5, order.start.accept_data_loss)

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::edit::{self, Edit};
 use super::report::{self, Report};
 use super::{
-    CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
-    TABLES_MAX, status,
+    Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream, TABLES_MAX,
+    status,
 };
 use crate::audit::detail;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
@@ -73,7 +73,6 @@ impl Order {
             Order::Create(spec) => {
                 let requirement = Requirement::Action(ExportTenant, spec.source.tenant());
                 Description::new(RELEASE_0_2, "cdc.create", requirement, Effect::CreatesStream(spec))
-                    .since_if(RELEASE_0_3, spec.capability() != CAPABILITY)
                     .implies(&["tenant.export"])
                     .detail(move || spec.summary())
             }
@@ -98,7 +97,6 @@ impl Order {
             }
             Order::Report(order) =>
                 Description::new(RELEASE_0_2, "cdc.report", Requirement::Agent(&order.agent), Effect::Plain)
-                    .since_if(RELEASE_0_3, order.needs_release_0_3())
                     .detail(move || order.summary()),
         }
     }

@@ -178,11 +178,6 @@ fn advances(stream: &Stream, position: Position) -> bool {
 }
 
 impl Report {
-    pub(super) fn needs_release_0_3(&self) -> bool {
-        let mut all = self.updates.iter().map(|update| &update.news);
-        all.any(|news| matches!(news, News::Applied(_) | News::Checked { .. } | News::Ended))
-    }
-
     pub(super) fn summary(&self) -> String {
         let parts = self.updates.iter().map(|update| {
             let what = match &update.news {

@@ -48,10 +48,6 @@ impl EventType {
         EventType::ApprovalDecided,
     ];
 
-    pub(crate) fn is_about_approvals(self) -> bool {
-        matches!(self, EventType::ApprovalRequested | EventType::ApprovalDecided)
-    }
-
     /// The event's CloudEvents type, without the `reeve.` prefix.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -246,8 +246,6 @@ impl Order {
                     }),
             Order::Create(spec) =>
                 Description::new(RELEASE_0_2, "webhook.create", on_fleet(ChangeAlert), Effect::Plain)
-                    .since_if(RELEASE_0_3, spec.types.iter().any(|kind| kind.is_about_approvals()))
-                    .since_if(RELEASE_0_3, spec.client_certificate.is_some() || spec.bearer_token.is_some())
                     .detail(move || spec.origin.clone()),
             Order::Update(update) => {
                 let effect = match update.changes_subscription() {

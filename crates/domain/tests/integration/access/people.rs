@@ -64,7 +64,6 @@ fn cluster_after(commands: impl IntoIterator<Item = Command>) -> TestCluster {
     let mut world = TestCluster::with_regions(&[]);
     world.state.cluster.version = version::RELEASE_0_3;
     for command in commands {
-        assert_eq!(version::since(&command), version::RELEASE_0_3);
         world.say(command).outcome.unwrap();
     }
     world

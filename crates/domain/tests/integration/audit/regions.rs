@@ -66,9 +66,6 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 #[test]
 fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_residency() {
-    for (_, command) in commands() {
-        assert_eq!(version::since(&command), version::RELEASE_0_3);
-    }
     // Release 0.4 sent every region's records to the fleet's store.
     let mut world = with_fleet_store_in_eu();
     world.state.cluster.version = version::RELEASE_0_4;

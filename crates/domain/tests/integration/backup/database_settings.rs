@@ -69,16 +69,13 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
 }
 
 #[test]
-fn only_harmless_settings_are_accepted_and_they_need_cluster_version_10() {
+fn only_harmless_settings_are_accepted() {
     assert_eq!(check("TimeZone", "UTC").as_deref(), Ok("timezone"));
     for name in ["role", "lo_compat_privileges", "temp_file_limit", "app.secret", ""] {
         assert_eq!(check(name, "x"), Err(SettingError::Name), "{name}");
     }
     for value in ["a\nrole=postgres", &"a".repeat(256)] {
         assert_eq!(check("search_path", value), Err(SettingError::Value));
-    }
-    for (name, command) in commands() {
-        assert_eq!(version::since(&command), version::RELEASE_0_2, "{name}");
     }
 }
 

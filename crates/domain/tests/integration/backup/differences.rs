@@ -65,7 +65,6 @@ fn a_restore_records_the_schema_versions_that_were_applied_after_a_gap() {
         let operation = world.start_restore(1, Point::Latest).unwrap();
         if !expected.is_empty() {
             let report = loaded_with_gap(&world, &operation);
-            assert_eq!(version::since(&report), version::RELEASE_0_2);
             world.say(report).outcome.unwrap();
         }
         world.finish(&operation);
@@ -74,18 +73,15 @@ fn a_restore_records_the_schema_versions_that_were_applied_after_a_gap() {
 }
 
 #[test]
-fn accepting_differences_needs_version_10_and_an_agent_that_supports_it() {
+fn accepting_differences_needs_an_agent_that_supports_it() {
     let mut world = cluster();
     world.back_up(1);
     let accepting = |operation| restore_accepting(1, "cho-ray", operation);
-    let command = Command::Backup(accepting(OperationId::from_random(99)));
-    assert_eq!(version::since(&command), version::RELEASE_0_2);
     assert_refused(world.start(accepting), "upgrade agent vn-1");
 
     announce_capability(&mut world, "vn-1");
     let operation = world.start(accepting).unwrap();
     let report = loaded_with_difference(&world, &operation);
-    assert_eq!(version::since(&report), version::RELEASE_0_2);
     world.say(report).outcome.unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
         panic!("not a restore");
@@ -96,7 +92,7 @@ fn accepting_differences_needs_version_10_and_an_agent_that_supports_it() {
 }
 
 #[test]
-fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_supports_it() {
+fn accepting_only_differences_in_definitions_needs_an_agent_that_supports_it() {
     let mut world = cluster();
     world.state.cluster.version = version::RELEASE_0_4;
     world.back_up(1);
@@ -113,8 +109,6 @@ fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_
             refuses_reused_ids: false,
         })
     };
-    let command = Command::Backup(accepting(OperationId::from_random(99)));
-    assert_eq!(version::since(&command), version::RELEASE_0_4);
     announce_capability(&mut world, "vn-1");
     assert_refused(world.start(accepting), "upgrade agent vn-1");
 

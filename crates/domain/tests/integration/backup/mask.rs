@@ -101,34 +101,21 @@ fn able_to_mask() -> TestCluster {
 }
 
 #[test]
-fn newer_mask_rules_need_release_0_3_and_weak_rules_count_as_unmasked() {
-    for (word, value, days, is_new, is_plain) in [
-        ("keep", "", 0, false, true),
-        ("shift", "", 9, false, false),
-        ("shift", "bounded", 9, true, false),
-        ("fake", "vi_name", 0, true, false),
-        ("noise", "0.5% min -1.25 max 100", 0, true, true),
-        ("json", "a=keep\nb.c=noise 1\n", 0, true, true),
-        ("json", "a=keep\nb=shift 9\nc=constant x = y\n", 0, true, false),
+fn mask_rules_keep_their_fields_and_weak_rules_count_as_unmasked() {
+    for (word, value, days, is_plain) in [
+        ("keep", "", 0, true),
+        ("shift", "", 9, false),
+        ("shift", "bounded", 9, false),
+        ("fake", "vi_name", 0, false),
+        ("noise", "0.5% min -1.25 max 100", 0, true),
+        ("json", "a=keep\nb.c=noise 1\n", 0, true),
+        ("json", "a=keep\nb=shift 9\nc=constant x = y\n", 0, false),
     ] {
         let rule = Rule::parse(word, value, days, "").unwrap();
         assert_eq!(rule.fields(), (word, value.to_owned(), days, ""));
         let table = TableRule::Columns([("c".to_owned(), rule)].into());
         let rules = Rules { tables: [("s.t".to_owned(), table)].into() };
-        assert_eq!((rules.needs_release_0_3(), rules.keep_everything()), (is_new, is_plain), "{value}");
-        let operation = cluster().next_operation();
-        let mut commands =
-            [make_copy(1, 7, Point::Latest), export_masked(1, operation.clone()), draft(1, operation)];
-        for command in &mut commands {
-            match command {
-                Backup::MakeCopy(order) => order.mask.as_mut().unwrap().rules = rules.clone(),
-                Backup::ExportMasked(order) => order.mask.rules = rules.clone(),
-                Backup::DraftMaskRules(order) => order.rules = Some(rules.clone()),
-                other => panic!("{other:?}"),
-            }
-        }
-        let needs = commands.map(|command| version::since(&Command::Backup(command)));
-        assert_eq!(needs, [if is_new { version::RELEASE_0_3 } else { version::RELEASE_0_2 }; 3]);
+        assert_eq!(rules.keep_everything(), is_plain, "{value}");
     }
 }
 

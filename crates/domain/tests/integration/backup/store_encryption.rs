@@ -2,7 +2,7 @@
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::store::{self, S3, encryption};
-use reeve_domain::cluster::version::{self, RELEASE_0_4};
+use reeve_domain::cluster::version::RELEASE_0_4;
 
 use super::fixture::{assert_refused, cluster, folder_store};
 use crate::fixture::name;
@@ -17,26 +17,6 @@ fn kms() -> S3 {
 
 fn bucket(s3: S3, pitr_days: Option<u32>) -> store::Add {
     store::Add { url: "s3://backups".into(), s3: Some(s3), pitr_days, ..folder_store("far", "vn") }
-}
-
-#[test]
-fn azure_google_and_encryption_need_the_newest_cluster_version() {
-    for (url, s3, is_new) in [
-        ("s3://backups", S3::default(), false),
-        ("s3://backups", sse_s3(), true),
-        ("s3://backups", kms(), true),
-        ("gs://backups", S3::default(), true),
-        ("https://reeve.blob.core.windows.net/backups", S3::default(), true),
-    ] {
-        let order = store::Add { url: url.into(), ..bucket(s3, None) };
-        for command in [Command::AddStore(order.clone()), Command::CheckStore(order)] {
-            assert_eq!(
-                version::since(&reeve_domain::Command::Backup(command)) == RELEASE_0_4,
-                is_new,
-                "{url}"
-            );
-        }
-    }
 }
 
 #[test]

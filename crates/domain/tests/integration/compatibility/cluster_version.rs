@@ -170,6 +170,19 @@ fn a_command_of_a_later_version_changes_nothing() {
 }
 
 #[test]
+fn below_the_supported_version_only_a_raise_or_the_removal_of_a_node_is_proposed() {
+    let mut state = three().state;
+    let raise = Command::RaiseVersion(RaiseVersion { to: version::SUPPORTED, known: known(&[]) });
+    let (remove, other) = (Command::RemoveNode { node: NodeId(3) }, configure("vn-1", "work_mem=8MB"));
+    for is in version::OLDEST..=Versions::KNOWN.max {
+        state.cluster.version = is;
+        let allowed =
+            [&raise, &remove, &other].map(|command| version::check_supported(&state, command).is_ok());
+        assert_eq!(allowed, [true, true, is >= version::SUPPORTED], "version {is}");
+    }
+}
+
+#[test]
 fn the_supported_versions_match_the_entry_format() {
     let known = Versions::KNOWN;
     assert!(known.holds(8) && !known.holds(7));

@@ -542,7 +542,8 @@ fn every_field_and_variant_has_a_first_cluster_version() {
     }
     let mut written: BTreeMap<String, u32> = BTreeMap::new();
     for command in commands().into_iter().chain(grown().into_iter().map(|(_, command)| command)) {
-        let since = version::since(&command);
+        // Below the supported version, only commands whose fields have never changed are proposed.
+        let since = version::since(&command).max(version::SUPPORTED);
         for path in gold::paths(&entry(command)) {
             let least = written.entry(path).or_insert(since);
             *least = since.min(*least);

@@ -72,12 +72,7 @@ fn settings_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_
     assert_eq!((&facts.config, facts.icu_locales), (&None, false));
 
     world.state.cluster.version = version::RELEASE_0_1 - 1;
-    for applied in [
-        world.say(configure("vn-1", "jit=off")),
-        world.say(restart()),
-        world.report_config("vn-1", &[]),
-        world.create_with_locale(1, "vi-VN"),
-    ] {
+    for applied in [world.say(configure("vn-1", "jit=off")), world.say(restart())] {
         assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }
 }

@@ -3,7 +3,6 @@
 
 use reeve_domain::cluster::agent_record::{Statement, of_group, of_tenant, state_to};
 use reeve_domain::cluster::registry_restore::RestoreOutcome;
-use reeve_domain::cluster::version;
 use reeve_domain::group::external::handover::{self, GRACE_MS, REPEAT_MS, ReportedRole, Roles};
 use reeve_domain::group::external::{CA_BYTES_MAX, CA_ONLY_LINE, ProviderCa, features};
 use reeve_domain::group::replication::commands::{Action, Manage};
@@ -12,7 +11,7 @@ use reeve_domain::group::{Facts, Group, silence};
 use reeve_domain::machine::operation::plan::{OperationDecision, decide_next, orders_for};
 use reeve_domain::machine::operation::{self, Outcome};
 use reeve_domain::tenant::resolve;
-use reeve_domain::{Actor, Applied, Command, Epoch, Event, Refusal, Resolution, Stamp, State, TenantId};
+use reeve_domain::{Actor, Applied, Command, Epoch, Event, Resolution, Stamp, State, TenantId};
 
 use crate::cluster::registry_restore::agent_records::merged;
 use crate::fixture::external::{PROVIDER_CA, endpoint, mint, redeem, server};
@@ -124,10 +123,6 @@ fn the_first_agent_determines_whether_a_group_is_external() {
     }
     assert_refused(world.enrol_external("rds-6", "rds", "vn"), "already has 5 agents");
     assert!(world.state.replication.is_empty() && world.state.encryption.unproven.is_empty());
-
-    world.state.cluster.version = version::RELEASE_0_2;
-    let refusal = world.say(mint(5, "azure-1", "azure", "vn", true)).outcome;
-    assert!(matches!(refusal, Err(Refusal::ClusterVersionTooLow { needs: 11, .. })));
 }
 
 #[test]

@@ -133,7 +133,6 @@ fn a_target_without_consequences_comes_first_even_if_they_are_allowed() {
 fn a_cluster_with_nodes_of_release_0_3_decides_as_they_do() {
     let mut world = with_target("18.1", "no pgBackRest");
     world.state.cluster.version = RELEASE_0_3;
-    assert_refused(start_move(&mut world, "vn-2", offline(true, false)), "needs cluster version 12");
     start_move(&mut world, "vn-2", offline(false, false)).unwrap();
 }
 

@@ -267,11 +267,7 @@ fn an_agents_unusable_folder_is_ignored_if_the_channel_was_pushed() {
 fn schemas_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_keep() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::RELEASE_0_1 - 1;
-    let refused = [
-        world.say(upload("a")),
-        world.say(Command::PushSchema(push_of("a"))),
-        world.report_folders("vn-1", &[]),
-    ];
+    let refused = [world.say(upload("a")), world.say(Command::PushSchema(push_of("a")))];
     for applied in refused {
         assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }

@@ -1,7 +1,6 @@
 //! Tests edits of change streams, the last event of a deleted tenant's stream, and the status of a waiting stream.
 
 use reeve_domain::cluster::keys::{envelopes, rewrap};
-use reeve_domain::cluster::version;
 use reeve_domain::ids::StreamId;
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
@@ -216,7 +215,6 @@ fn an_edit_is_validated_like_a_new_stream_and_needs_upgraded_agents() {
     for change in needs_new {
         let mut spec = own(2);
         change(&mut spec);
-        assert_eq!(version::since(&create(spec.clone())), version::RELEASE_0_3);
         assert_refused(old.say(create(spec)).outcome, "upgrade agent vn-1");
     }
 

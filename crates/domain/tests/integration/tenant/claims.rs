@@ -1,7 +1,6 @@
 //! Tests changes to a tenant's settings and claims. A claim is a name that resolves to the tenant, such as a domain.
 
 use reeve_domain::cluster::registry_restore::RestoreConflict;
-use reeve_domain::cluster::version;
 use reeve_domain::tenant::{CLAIMS_MAX, Setting, Update, resolve};
 use reeve_domain::values::{Claim, Domain};
 use reeve_domain::{Applied, Command, Event, Refusal, TenantId, audit};
@@ -72,10 +71,6 @@ fn refused_claims_change_nothing() {
     assert!(matches!(stale.outcome, Err(Refusal::EtagMismatch(_))));
     before.clock = world.state.clock;
     assert_eq!(world.state, before);
-
-    world.state.cluster.version = version::RELEASE_0_1 - 1;
-    let early = set_claims(&mut world, 2, &[]);
-    assert!(matches!(early.outcome, Err(Refusal::ClusterVersionTooLow { .. })));
 }
 
 #[test]

@@ -33,7 +33,6 @@ pub(super) use self::saved::PositionFile;
 use self::saved::Saved;
 use super::member::Member;
 use super::saved::Stage;
-use super::sync::is_unsupported;
 use crate::handle::Host;
 use crate::mode::Mode;
 use crate::pitr::{self, Pitr, reverted as archive};
@@ -201,23 +200,7 @@ impl Member {
         let finding = self.positions.get().finding;
         let mut call = Request::new(request(&Report { position, finding: finding.clone(), persist }));
         call.set_timeout(CALL_TIMEOUT);
-        let answer = match api.agents().sync_wal_position(call).await {
-            Ok(answer) => answer.into_inner(),
-            // A registry that is too old for this call cannot resume a closed server either. Open the server, because
-            // it would otherwise stay closed forever.
-            Err(status) if is_unsupported(&status) => {
-                if finding.is_some() {
-                    warn!(
-                        "the server went back in time, but admits tenants anyway, because the registry's release is \
-                         too old to resume a closed server"
-                    );
-                    self.forget_positions();
-                    self.open_again().await;
-                }
-                SyncWalPositionResponse::default()
-            }
-            Err(status) => return Err(status),
-        };
+        let answer = api.agents().sync_wal_position(call).await?.into_inner();
         let position = finding.map_or(position, |finding| finding.position);
         if let Some(seen) = answer.seen.map(position_from_wire).filter(|seen| position.is_behind(seen)) {
             self.record_finding(Finding {

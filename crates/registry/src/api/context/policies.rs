@@ -6,7 +6,6 @@ use reeve_domain::access::database_login;
 use reeve_domain::access::identity::profile::{holder, is_same_person};
 use reeve_domain::access::policy::{Order, approval};
 use reeve_domain::access::role::Action;
-use reeve_domain::cluster::version;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::{Command, State};
 use reeve_proto::error::{self, Reason};
@@ -92,10 +91,8 @@ impl HandlerContext {
                     order.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
                 }
                 let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
-                if state.cluster.version >= version::RELEASE_0_3 {
-                    order.summary = need.summary(&order.target, intent.command());
-                    order.reason.clone_from(&fields.reason);
-                }
+                order.summary = need.summary(&order.target, intent.command());
+                order.reason.clone_from(&fields.reason);
                 let intent = Intent::new(Command::Policy(Order::RequestApproval(Box::new(order))))
                     .because(fields.reason);
                 let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;

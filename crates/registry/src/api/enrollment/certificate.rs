@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use reeve_domain::access::principal::Validity;
 use reeve_domain::access::role::Action;
-use reeve_domain::cluster::version;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Stamp};
 use reeve_pki::{Certificate, SpiffeId, Usage, ca};
@@ -81,7 +80,7 @@ async fn issue(
         Usage::Client => "client".to_owned(),
         Usage::Postgres { hosts } => format!("postgres {}", hosts.join(" ")),
     };
-    let is_tracked = usage == Usage::Client && ctx.state().cluster.version >= version::RELEASE_0_1;
+    let is_tracked = usage == Usage::Client;
     let signed = ctx.node.authority.issue(csr, &id, usage);
     let signed = tokio::time::timeout_at(call.deadline, signed).await.map_err(|_| status::no_leader())?;
     let chain = signed.map_err(not_signed)?;

@@ -152,7 +152,7 @@ fn audit(ctx: &HandlerContext, rpc: Rpc, caller: &str, address: std::net::Socket
 /// Runs an admitted call.
 async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> Result<Response, Status> {
     let request = match policy::is_change(policy::action(rpc)) {
-        true => Box::pin(unknown_fields::whole(rpc, with_reason(ctx, request)?)).await?,
+        true => Box::pin(unknown_fields::whole(rpc, with_reason(request)?)).await?,
         false => request,
     };
     let admitted = request.extensions().get::<AdmittedCall>();
@@ -173,12 +173,9 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
 }
 
 /// Copies the caller's reason for a write from the gRPC metadata into the request's `AdmittedCall`.
-fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, Status> {
+fn with_reason(mut request: Request) -> Result<Request, Status> {
     if !request.headers().contains_key(audit_reason::KEY) {
         return Ok(request);
-    }
-    if ctx.state().cluster.version < reeve_domain::cluster::version::RELEASE_0_3 {
-        return Err(error::field("reason", "cannot be recorded until all nodes are upgraded; leave it out"));
     }
     let metadata = MetadataMap::from_headers(request.headers().clone());
     let text = metadata

@@ -9,7 +9,6 @@ use reeve_domain::access::policy::approval::{self, Approval};
 use reeve_domain::access::policy::{Document, Order, Resource, TEXT_BYTES_MAX};
 use reeve_domain::access::principal::Principal;
 use reeve_domain::access::role::{self as roles, Action};
-use reeve_domain::cluster::version;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State};
@@ -129,8 +128,7 @@ impl PolicyService for PolicyHandler {
         }
         assume(&mut subject, &wire)?;
 
-        let may_request =
-            roles::may_request(principal.role, permission) && state.cluster.version >= version::RELEASE_0_3;
+        let may_request = roles::may_request(principal.role, permission);
         let by_role = roles::decide(
             principal.role,
             &principal.scope,

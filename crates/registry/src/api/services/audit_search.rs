@@ -10,7 +10,6 @@ use reeve_domain::audit::detail::{self, Origin};
 use reeve_domain::audit::store::reports;
 use reeve_domain::audit::store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
 use reeve_domain::audit::store::tenants;
-use reeve_domain::cluster::version;
 use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, audit};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -51,14 +50,6 @@ pub(crate) async fn sync(
     let state = ctx.state();
     policy::authorize_role(&state, &call.caller, call.action())?;
     let member = call.caller.agent().ok_or_else(denied)?;
-    if state.cluster.version < version::RELEASE_0_2 {
-        return Err(convert::refusal(&Refusal::ClusterVersionTooLow {
-            command: "SyncAuditLog".to_owned(),
-            needs: version::RELEASE_0_2,
-            is: state.cluster.version,
-            behind: String::new(),
-        }));
-    }
     if !ctx.node.consensus.is_leader() {
         return ctx.at_leader_once(call, &wire).await;
     }

@@ -1,12 +1,11 @@
 //! IntegrityService: checks databases for corruption. Every call runs on the leader, which holds the agents' reports.
 
 use reeve_convert::{BadField, integrity as convert, time};
-use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::integrity::{CAPABILITY, SERVER};
 use reeve_domain::machine::command::AuditOnly;
-use reeve_domain::{Command, Refusal, State, Tenant, TenantId};
+use reeve_domain::{Command, State, Tenant, TenantId};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::integrity_service_server::IntegrityService;
@@ -100,7 +99,6 @@ impl IntegrityService for IntegrityHandler {
         let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
         policy::authorize_role(&state, &call.caller, call.action())?;
         let agent = call.caller.agent().ok_or_else(denied)?;
-        check_version(&state, &call)?;
         if !node.consensus.is_leader() {
             return self.ctx.at_leader_once(&call, &wire).await.map(Response::new);
         }
@@ -128,7 +126,6 @@ impl IntegrityHandler {
     async fn state_if_leader(&self, call: &AdmittedCall) -> Result<Option<StateView>, Status> {
         let state = self.ctx.read(call, ReadConsistency::Linearizable).await?.state;
         policy::authorize_role(&state, &call.caller, call.action())?;
-        check_version(&state, call)?;
         Ok(self.ctx.node.consensus.is_leader().then_some(state))
     }
 }
@@ -170,17 +167,4 @@ fn select<'a>(
 
 fn name_of(tenant: Option<&Tenant>) -> &str {
     tenant.map_or(SERVER, |tenant| tenant.id.as_str())
-}
-
-/// Refuses the call until all nodes are upgraded, because an older leader would not know this RPC.
-fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
-    if state.cluster.version >= version::RELEASE_0_3 {
-        return Ok(());
-    }
-    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
-        command: call.rpc.path().rsplit('/').next().unwrap_or_default().to_owned(),
-        needs: version::RELEASE_0_3,
-        is: state.cluster.version,
-        behind: String::new(),
-    }))
 }

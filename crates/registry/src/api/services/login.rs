@@ -137,10 +137,9 @@ impl LoginService for LoginHandler {
         if wire.statuses.is_empty() {
             return self.wait_for_list(&call, &agent, wire.known_version).await.map(Response::new);
         }
-        let keeps_warnings = self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
         let statuses = wire.statuses.into_iter().filter_map(|(id, status)| {
             let status = match status.ready {
-                true if keeps_warnings && !status.warning.is_empty() => {
+                true if !status.warning.is_empty() => {
                     database_login::Status::ReadyWithWarning(database_login::printable(&status.warning))
                 }
                 true => database_login::Status::Ready,

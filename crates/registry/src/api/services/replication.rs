@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use reeve_convert::replication::{self as convert, LeaderView, RequestedAction};
-use reeve_domain::cluster::version;
 use reeve_domain::consequence::Kind;
 use reeve_domain::group::Group;
 use reeve_domain::group::external::handover;
@@ -52,7 +51,6 @@ pub(crate) async fn sync(
     // This call may grant a lease to a primary. Record the report first, so that any later failover knows about the
     // lease and waits for it to expire.
     let Some(receipt) = tracker.note(&agent, report, details) else {
-        check_version(ctx, call, "SyncReplication").await?;
         return ctx.at_leader_once(call, wire).await;
     };
     let state = read(ctx, call).await?;
@@ -61,7 +59,6 @@ pub(crate) async fn sync(
     if tracker.leading_term() != Some(receipt.term) {
         return Err(status::no_leader());
     }
-    check_version(ctx, call, "SyncReplication").await?;
     let group = group_of(&state, &agent)?;
     super::opening::confirm(ctx, &state, group, &agent, admitted).await;
     controllers::advance_replication(&ctx.node, &group.name).await;
@@ -144,15 +141,10 @@ pub(crate) async fn get(
     let name = parse::name("group", &wire.group)?;
     let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
-    // At an older cluster version, the leader might not implement this call, and members send no reports.
-    let has_reports = state.cluster.version >= version::RELEASE_0_1;
-    if has_reports && !ctx.node.consensus.is_leader() {
+    if !ctx.node.consensus.is_leader() {
         return ctx.at_leader(call, wire, |_| false).await;
     }
-    let view = match has_reports {
-        true => complete_view(ctx, call, group).await?,
-        false => LeaderView::default(),
-    };
+    let view = complete_view(ctx, call, group).await?;
     Ok(v1::GetReplicationResponse { status: Some(shown(ctx, &ctx.state(), &name, &view)?) })
 }
 
@@ -185,7 +177,6 @@ pub(crate) async fn manage(
     if let Some(manage_replication_request::Action::ResumeReverted(resume)) = &wire.action {
         parse::confirmed(&resume.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
-    check_version(ctx, call, "ManageReplication").await?;
     if !ctx.node.consensus.is_leader() {
         return ctx.at_leader(call, wire, |_| false).await;
     }
@@ -362,20 +353,6 @@ pub(super) async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<St
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     Ok(state)
-}
-
-async fn check_version(ctx: &HandlerContext, call: &AdmittedCall, command: &str) -> Result<(), Status> {
-    let is_enough = |state: &State| state.cluster.version >= version::RELEASE_0_1;
-    let state = ctx.state_with(call, is_enough).await?;
-    if is_enough(&state) {
-        return Ok(());
-    }
-    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
-        command: command.to_owned(),
-        needs: version::RELEASE_0_1,
-        is: state.cluster.version,
-        behind: String::new(),
-    }))
 }
 
 pub(super) fn calling_agent(call: &AdmittedCall) -> Result<Name, Status> {

@@ -167,8 +167,7 @@ impl TenantService for TenantHandler {
         let mut found = None;
         let command = if wire.update_mask.iter().any(|path| LIMIT_PATHS.contains(&path.as_str())) {
             let mut order = convert::usage::limits_from_wire(order, named, &wire.update_mask)?;
-            let is_supported = self.ctx.state().cluster.version >= version::RELEASE_0_2;
-            if let Some(quota) = order.quota.as_mut().filter(|_| is_supported) {
+            if let Some(quota) = order.quota.as_mut() {
                 // Only the leader knows the database's size.
                 if !self.ctx.node.consensus.is_leader() {
                     return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
@@ -282,10 +281,8 @@ impl TenantService for TenantHandler {
             drop_slots: slots::is_accepted(&self.ctx, &call),
             etag: parse::etag("etag", wire.etag)?,
             confirm,
-            // A deletion takes a final backup only from release 0.1 on, and test-restores that backup (the drill)
-            // only from release 0.2 on. At older cluster versions, ignore the flags that skip these steps.
-            skip_backup: no_backup.is_some() && state.cluster.version >= version::RELEASE_0_1,
-            skip_drill: wire.skip_drill && state.cluster.version >= version::RELEASE_0_2,
+            skip_backup: no_backup.is_some(),
+            skip_drill: wire.skip_drill,
             turn: scheduling,
         };
         let command = match wire.give_up {

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::cluster::version;
 use reeve_domain::monitoring::top_tenants::By;
 use reeve_domain::tenant::Status as TenantStatus;
 use reeve_domain::values::Name;
-use reeve_domain::{Refusal, State, Tenant, TenantId};
+use reeve_domain::{State, Tenant, TenantId};
 use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
 use reeve_proto::v1::tenant_overview::Health;
@@ -111,7 +110,6 @@ impl TenantSearch {
         let mut overviews = None;
         if self.with_overviews {
             policy::authorize_role(&reading.state, &call.caller, call.action())?;
-            check_version(&reading.state)?;
             if !ctx.node.consensus.is_leader() {
                 return ctx.at_leader(call, wire, |_| false).await;
             }
@@ -216,17 +214,4 @@ fn continue_ranking(index: &TenantIndex, after: &str) -> Result<(Arc<Ranking>, u
     });
     let why = "has expired, or the leader has changed; start again at the first page";
     found.ok_or_else(|| BadField::new("page_token", why))
-}
-
-/// Refuses the request until all nodes are upgraded, because an older leader does not list health and load.
-fn check_version(state: &State) -> Result<(), Status> {
-    if state.cluster.version >= version::RELEASE_0_3 {
-        return Ok(());
-    }
-    Err(convert::refusal(&Refusal::ClusterVersionTooLow {
-        command: "ListTenants with health or load".to_owned(),
-        needs: version::RELEASE_0_3,
-        is: state.cluster.version,
-        behind: String::new(),
-    }))
 }

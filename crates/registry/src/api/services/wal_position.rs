@@ -5,8 +5,7 @@
 use std::time::Duration;
 
 use reeve_convert::wal_position as convert;
-use reeve_domain::cluster::version::RELEASE_0_4;
-use reeve_domain::{Command, Refusal, State};
+use reeve_domain::{Command, Refusal};
 use reeve_proto::v1;
 use tonic::Status;
 use tracing::debug;
@@ -25,16 +24,6 @@ pub(crate) async fn sync(
     wire: &v1::SyncWalPositionRequest,
 ) -> Result<v1::SyncWalPositionResponse, Status> {
     let agent = calling_agent(call)?;
-    let is_enough = |state: &State| state.cluster.version >= RELEASE_0_4;
-    let state = ctx.state_with(call, is_enough).await?;
-    if !is_enough(&state) {
-        return Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
-            command: "SyncWalPosition".to_owned(),
-            needs: RELEASE_0_4,
-            is: state.cluster.version,
-            behind: String::new(),
-        }));
-    }
     if !ctx.node.consensus.is_leader() {
         return ctx.at_leader_once(call, wire).await;
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use reeve_convert as convert;
 use reeve_convert::{BadField, time};
-use reeve_domain::cluster::version;
 use reeve_domain::machine::request::Key;
 use reeve_domain::secret::Sealed;
 use reeve_domain::stream::allowed_hosts::{self, Destination};
@@ -96,9 +95,8 @@ impl WebhookService for WebhookHandler {
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let state = &reading.state;
         policy::authorize_role(state, &call.caller, call.action())?;
-        // Forward the call to the leader, which has the delivery progress. Until the cluster is upgraded to release
-        // 0.2, answer locally instead: the leader might not implement this call, and no webhook can exist.
-        if state.cluster.version >= version::RELEASE_0_2 && !self.ctx.node.consensus.is_leader() {
+        // Forward the call to the leader, which has the delivery progress.
+        if !self.ctx.node.consensus.is_leader() {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         }
         let entries = pagination::behind(&state.webhooks.hooks, after.as_ref())

@@ -56,10 +56,6 @@ fn describe(
     application: &str,
     members: &[v1::MemberActivity],
 ) -> Result<Vec<(String, Markup)>, Status> {
-    if let Some(old) = members.iter().find(|member| sessions::is_ungrouped(member)) {
-        let why = visit.fill("Upgrade the agent of {} to group its sessions by application.", &[&old.member]);
-        return Err(Status::failed_precondition(why));
-    }
     let silent = members.iter().filter(|member| !member.error.is_empty());
     let mut silent = silent.map(|one| Status::unavailable(format!("{}: {}", one.member, one.error)));
     let count = sessions::cancellable_count(members, application);

@@ -6,7 +6,7 @@ use reeve_proto::v1;
 
 use super::sessions::length;
 use crate::console::format::{path, with_query};
-use crate::console::markup::{self, Markup, block, code, join, link, muted, nothing, table, text};
+use crate::console::markup::{self, Markup, block, code, link, muted, nothing, table, text};
 use crate::console::visit::Visit;
 
 /// The maximum number of applications shown, unless the user asks to see all sessions.
@@ -25,13 +25,7 @@ pub(super) fn section(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberA
         visit.t("Oldest transaction"),
         visit.t("Action"),
     ];
-    let rows = table(headings, all.iter().take(shown).map(|one| row(visit, tenant, one)), "");
-    let ungrouped = members.iter().filter(|member| convert::is_ungrouped(member)).map(|member| {
-        markup::empty(
-            visit.fill("Upgrade the agent of {} to group its sessions by application.", &[&member.member]),
-        )
-    });
-    let body = join([rows, join(ungrouped)]);
+    let body = table(headings, all.iter().take(shown).map(|one| row(visit, tenant, one)), "");
     let more = match all.len() > shown {
         true => link(visit.href_with(&[("sessions", "all")]), visit.t("Show more")),
         false => nothing(),
@@ -103,11 +97,9 @@ mod tests {
                 ..Default::default()
             };
             let current = v1::MemberActivity { applications: vec![web], ..Default::default() };
-            let old = v1::MemberActivity { session_count: 1, ..Default::default() };
-            let html =
-                section(&Visit::with_role(role, ""), &v1::Tenant::default(), &[current, old]).to_string();
+            let html = section(&Visit::with_role(role, ""), &v1::Tenant::default(), &[current]).to_string();
             assert_eq!(html.contains("end-application"), is_offered, "{html}");
-            assert!(html.contains("Upgrade the agent") && !html.contains("<b>"), "{html}");
+            assert!(!html.contains("<b>"), "{html}");
         }
     }
 }

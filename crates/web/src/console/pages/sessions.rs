@@ -135,10 +135,6 @@ impl Sessions<'_> {
             let part = muted(visit.fill("{} of {} sessions are shown.", &[&counts[0], &counts[1]]));
             parts.push(block("line", join([part, all])));
         }
-        if ranked.iter().any(|one| one.session.start_time.is_none()) {
-            let why = visit.t("Upgrade the agent to cancel statements and end sessions from this page.");
-            parts.push(markup::empty(why));
-        }
         join(parts)
     }
 
@@ -271,12 +267,9 @@ mod tests {
         }
         let mut migration = session(1, &[]);
         migration.cancellable = false;
-        let mut of_old_agent = migration.clone();
-        of_old_agent.start_time = None;
         for (role, blocker, expected) in [
             (Role::Auditor, session(1, &[]), "Session 1 blocks 1 other session."),
             (Role::Operator, migration, "cannot be ended here"),
-            (Role::Operator, of_old_agent, "Upgrade the agent"),
         ] {
             let page = shown(role, "", blocked(blocker));
             assert!(page.contains(expected) && !page.contains("end-session"), "{page}");

@@ -9,7 +9,7 @@ use reeve_chaos::mixed_version::{RELEASE, cluster};
 use reeve_client::v1::MemberRole;
 use reeve_client::v1::manage_replication_request::Action;
 use reeve_domain::Versions;
-use reeve_domain::cluster::version::{OLDEST, RELEASE_0_4};
+use reeve_domain::cluster::version::SUPPORTED;
 use reeve_local::{Agent, Binaries, Fleet, until};
 use tempfile::TempDir;
 
@@ -66,7 +66,7 @@ async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() -> Result<()> {
-    let (programs, fleet) = Programs::start_old_fleet(1, OLDEST).await?;
+    let (programs, fleet) = Programs::start_old_fleet(1).await?;
     programs.upgrade_the_registry(&fleet).await?;
 
     let mut group = LoadedGroup::load(fleet).await?;
@@ -88,7 +88,7 @@ async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_from_release_0_4_are_cloned_again_without_a_failed_write() -> Result<()> {
-    let (programs, fleet) = Programs::start_old_fleet(3, RELEASE_0_4).await?;
+    let (programs, fleet) = Programs::start_old_fleet(3).await?;
     let group = LoadedGroup::load(fleet).await?;
     let primary = group.recover().await?;
     // The primary lacks this file, so a new clone lacks it too.
@@ -129,8 +129,8 @@ struct Programs {
 
 impl Programs {
     /// Starts a group and onboards its tenants, with the programs in `REEVE_LAST_RELEASE_BIN_DIR`. If that is not set,
-    /// the current programs do so at the cluster version `pretended`.
-    async fn start_old_fleet(members: usize, pretended: u32) -> Result<(Programs, Fleet)> {
+    /// the current programs do so at the cluster version of the last release.
+    async fn start_old_fleet(members: usize) -> Result<(Programs, Fleet)> {
         let current = Binaries::find()?;
         let links = tempfile::tempdir()?;
         let installed = Binaries {
@@ -144,7 +144,7 @@ impl Programs {
         } else {
             symlink(&current.registry, &installed.registry)?;
             symlink(&current.agent, &installed.agent)?;
-            builder = builder.node_env(RELEASE, &pretended.to_string());
+            builder = builder.node_env(RELEASE, &SUPPORTED.to_string());
         }
         let fleet = builder.start().await?;
         onboard_load_tenants(&fleet, &["vn"]).await?;

@@ -9,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::{Role, WhoAmIRequest};
 use reeve_client::{Credentials, IdentityFiles, KeyRequest, Selector, join};
-use reeve_domain::cluster::version::{RELEASE_0_1, Versions};
 use reeve_local::{Fleet, http, until};
 use reeve_pki::{JoinToken, bundle};
 use serde_json::Value;
@@ -201,18 +200,8 @@ async fn a_short_lived_issuing_ca_renews_itself_before_it_expires() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_from_release_0_1_renews_its_ca_once_it_is_given_the_root_key() -> Result<()> {
-    const VERSION: &str = "REEVE_PRETEND_VERSION";
-    let builder = Fleet::builder().nodes(1).regions::<String>([]);
-    let fleet = builder.node_env(VERSION, &RELEASE_0_1.to_string()).start().await?;
-    let node = fleet.node(1)?;
-    node.stop().await?;
-    node.set_env(VERSION, &Versions::KNOWN.max.to_string());
-    node.start()?;
+    let fleet = Fleet::builder().nodes(1).regions::<String>([]).without_root_ca_key().start().await?;
     let admin = Admin::of(&fleet)?;
-    until("the cluster version to rise", TIMEOUT, async || {
-        Ok((admin.json("cluster status", 0)?["cluster_version"] == Versions::KNOWN.max).then_some(()))
-    })
-    .await?;
     let (_, refusal) = admin.code_and_output("ca renew")?;
     ensure!(refusal.contains("does not hold the root CA's key"), "{refusal}");
     let key = fleet.dir().join("ca/root.key");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use reeve_client::v1;
 use reeve_client::v1::member_store_check::State;
-use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::machine::frozen_text::CANNOT_ARCHIVE_WAL;
 use serde::Serialize;
 
@@ -65,16 +65,7 @@ pub(super) async fn run(
         ..request.clone()
     };
     let started = session.api()?.backups().add_store(session.ask(request)).await;
-    let id = match started.map_err(refused(NOT_ADDED)) {
-        Ok(response) => response.into_inner().check_id,
-        Err(Failure {
-            reason: Some(ErrorReason::ClusterVersionTooLow | ErrorReason::UnknownField), ..
-        }) => {
-            session.say("note: the members did not test the store; that needs cluster version 10 or later");
-            return Ok(Vec::new());
-        }
-        Err(failure) => return Err(failure),
-    };
+    let id = started.map_err(refused(NOT_ADDED))?.into_inner().check_id;
     loop {
         let request = session.ask(v1::GetStoreCheckRequest { store: name.to_owned() });
         let check = session.api()?.backups().get_store_check(request).await;

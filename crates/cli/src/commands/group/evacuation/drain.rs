@@ -65,7 +65,6 @@ struct Outcome {
 
 pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
     let not_done = format!("{} was not drained", args.group);
-    args.options.check_supported(session, &not_done).await?;
     let stopped = refused_while_offline(&args.group, session).await?;
     let sizes = sizes(session, &args.group).await?;
     let request = v1::DrainGroupRequest {

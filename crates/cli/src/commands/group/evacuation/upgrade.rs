@@ -48,7 +48,6 @@ pub struct Upgrade {
 
 pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
     let not_done = format!("{} was not upgraded", args.group);
-    args.options.check_supported(session, &not_done).await?;
     let request = v1::UpgradeGroupRequest {
         request_id: session.request_id(),
         group: args.group.clone(),

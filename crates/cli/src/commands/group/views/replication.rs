@@ -91,8 +91,8 @@ impl From<&v1::ReplicationStatus> for Replication {
             synchronous_standbys: quorum.standbys,
             acks: quorum.acks,
             can_fail_over: status.can_fail_over,
-            lease_ms: or_default_lease(status.lease_ms),
-            lease_in_force_ms: or_default_lease(status.lease_in_force_ms),
+            lease_ms: status.lease_ms,
+            lease_in_force_ms: status.lease_in_force_ms,
             problem: problem(status),
             reverted: status.reverted,
             paused_until: status.paused_until.map(|until| time(Some(until))),
@@ -100,12 +100,6 @@ impl From<&v1::ReplicationStatus> for Replication {
             members: status.members.iter().map(member).collect(),
         }
     }
-}
-
-/// Returns the default lease length if `ms` is 0. That value comes from a registry of release 0.1, which does not send
-/// the length.
-fn or_default_lease(ms: u64) -> u64 {
-    if ms == 0 { LEASE_MS } else { ms }
 }
 
 fn problem(status: &v1::ReplicationStatus) -> String {
@@ -175,7 +169,7 @@ impl MemberReplication {
         }
     }
 
-    /// Formats the replay lag. Falls back to the receive lag, because a registry of release 0.1 reports no replay lag.
+    /// Formats the replay lag. Falls back to the receive lag, if the member reports no replay lag.
     fn replay_lag(&self) -> String {
         match (self.replay_lag_bytes, self.replay_lag_ms) {
             (Some(lag), Some(ms)) => format!("{}, {:.1} s", bytes(lag), ms as f64 / 1000.0),

@@ -10,8 +10,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, printable, rough, spare, table};
 use crate::session::Session;
 
-pub(super) const TOO_OLD: &str = "its agent is too old to group sessions, and must be upgraded";
-
 /// The sessions of one application, on all members together.
 #[derive(Debug, Serialize)]
 pub struct Application {
@@ -119,6 +117,5 @@ pub(super) async fn end(args: &Activity, application: &str, session: &Session) -
 }
 
 fn why_not_counted(member: &v1::MemberActivity) -> Option<String> {
-    let why = if sessions::is_ungrouped(member) { TOO_OLD } else { member.error.as_str() };
-    (!why.is_empty()).then(|| format!("{}: {why}", member.member))
+    (!member.error.is_empty()).then(|| format!("{}: {}", member.member, member.error))
 }

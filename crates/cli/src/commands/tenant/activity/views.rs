@@ -1,7 +1,6 @@
 //! Output for a tenant's sessions and statements.
 
 use reeve_client::v1;
-use reeve_convert::sessions::is_ungrouped;
 use serde::Serialize;
 
 use super::applications::{self, Application};
@@ -92,7 +91,6 @@ impl From<Vec<v1::MemberActivity>> for Activity {
             ..Activity::default()
         };
         for one in members {
-            let ungrouped = if is_ungrouped(&one) { applications::TOO_OLD } else { "" };
             let member = one.member;
             if one.error.is_empty() && one.statements_error.is_empty() {
                 all.statement_ranges.push(StatementRange {
@@ -133,7 +131,6 @@ impl From<Vec<v1::MemberActivity>> for Activity {
             }));
             for (what, why) in [
                 ("sessions", one.error),
-                ("applications", ungrouped.to_owned()),
                 ("statements", one.statements_error),
                 ("tables", largest.not_checked),
             ] {

@@ -18,7 +18,6 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use reeve_client::v1::{self, ErrorReason};
 use reeve_domain::backup::restore::REHEARSAL_DAYS;
-use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::consequence::{Kind, some_names};
 use reeve_domain::machine::frozen_text::WARNING;
 use reeve_domain::tenant::profile::NEEDS_FLAG;
@@ -119,10 +118,6 @@ fn optional_with(arg: clap::Arg, options: &[&'static str], flags: &[&'static str
 
 pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     import.following.check()?;
-    // An older node would ignore the flag, and create a live tenant.
-    if import.rehearse && session.cluster_version().await? < RELEASE_0_4 {
-        return Err(Failure::too_old("nothing was imported", "--rehearse"));
-    }
     signals::survive_hangup()?;
     import.warn_of_migrations(session).await?;
     match import.selection.is_empty() {

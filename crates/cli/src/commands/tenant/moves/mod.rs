@@ -51,7 +51,6 @@ pub struct Move {
 pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
     let (found, _) = tenant::get(session, &args.tenant).await?;
     let slug = &found.slug;
-    args.options.check_supported(session, &format!("{slug} was not moved")).await?;
     let stopped = match &found.placement {
         Some(placement) => refused_while_offline(&placement.group, session).await?,
         None => WRITES,

@@ -60,11 +60,7 @@ impl<'a> Planner<'a> {
         let offline_ms = response.expected_offline_pause_ms;
         let id = &response.plan_operation;
         if id.is_empty() {
-            let mut obstacles = response.obstacles.clone();
-            if obstacles.is_empty() && !self.options.offline {
-                obstacles.push("the registry is too old for online moves".to_owned());
-            }
-            return Ok(Plan::offline(obstacles, offline_ms));
+            return Ok(Plan::offline(response.obstacles.clone(), offline_ms));
         }
         let ended = tokio::time::timeout(self.timeout(), wait::quietly(self.session, id)).await;
         let ended = match ended {

@@ -4,7 +4,7 @@ use clap::Args;
 use reeve_client::v1;
 
 use crate::args::dry_run::{DryRunArgs, finish};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
@@ -48,25 +48,8 @@ pub async fn run(args: Switch, session: &Session) -> Result<(), Failure> {
 
 async fn compare(args: &Switch, request: v1::SwitchTenantRequest, session: &Session) -> Result<(), Failure> {
     let not_done = format!("{} was not compared", args.tenant);
-    // An older registry would ignore `compare_only` and switch, so find that out with a dry run.
-    let dry_run = v1::SwitchTenantRequest {
-        request_id: reeve_client::request_id(),
-        validate_only: true,
-        ..request.clone()
-    };
-    let planned = send(session, dry_run, &not_done).await?;
-    let status = planned.move_status.clone().unwrap_or_default();
-    if status.comparisons_requested == 0 {
-        return Err(Failure::too_old(not_done, "--compare-only"));
-    }
-    if status.progress.is_some_and(|now| now.phase() == v1::MovePhase::Ready && now.comparison.is_none()) {
-        return Err(Failure::new(Exit::Conflict, not_done, "an older release of `reeve` runs this import"));
-    }
     let would = format!("{} would be compared with its copy", args.tenant);
-    let operation = match args.trial.dry_run {
-        true => planned,
-        false => send(session, request, &not_done).await?,
-    };
+    let operation = send(session, request, &not_done).await?;
     if args.trial.dry_run || args.wait.no_wait {
         return finish(session, would, Some(operation), args.trial, &args.wait).await;
     }
@@ -86,9 +69,6 @@ async fn send(
     not_done: &str,
 ) -> Result<v1::Operation, Failure> {
     let response = session.api()?.backups().switch_tenant(session.ask(request)).await;
-    let response = response.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => Failure::too_old(not_done, "this command"),
-        _ => Failure::from(status).doing(not_done.to_owned()),
-    })?;
+    let response = response.map_err(|status| Failure::from(status).doing(not_done.to_owned()))?;
     wait::started(response.into_inner().operation)
 }

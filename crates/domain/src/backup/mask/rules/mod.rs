@@ -148,15 +148,6 @@ impl Rule {
             Rule::Null | Rule::Constant(_) | Rule::Hash | Rule::Fake(_) | Rule::Shift { .. } => false,
         }
     }
-
-    fn needs_release_0_3(&self) -> bool {
-        match self {
-            Rule::Keep | Rule::Null | Rule::Constant(_) | Rule::Hash => false,
-            Rule::Fake(fake) => matches!(fake, Fake::ViName | Fake::ViFirstName | Fake::ViLastName),
-            Rule::Shift { bounded, .. } => *bounded,
-            Rule::Noise { .. } | Rule::Json { .. } => true,
-        }
-    }
 }
 
 impl Fake {
@@ -202,14 +193,6 @@ impl Rules {
         self.tables.values().all(|table| match table {
             TableRule::Empty => false,
             TableRule::Columns(columns) => columns.values().all(Rule::may_keep_all),
-        })
-    }
-
-    /// Whether the rules use a setting that a node of release 0.2 could not decode from the Raft log.
-    pub fn needs_release_0_3(&self) -> bool {
-        self.tables.values().any(|table| match table {
-            TableRule::Empty => false,
-            TableRule::Columns(columns) => columns.values().any(Rule::needs_release_0_3),
         })
     }
 

@@ -2,7 +2,6 @@
 //! adding migrations to a channel that began as a dump. Also tests tenants that switch to another channel, and the
 //! gaps that a switch can leave in their applied versions.
 
-use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{SchedulingOptions, StepResult};
 use reeve_domain::schema::migration::migrate::{self, Changed, LockLimits, Migrate};
 use reeve_domain::schema::migration::rollout::Action;
@@ -127,9 +126,6 @@ fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
     assert_eq!(format!("{former:?}"), r#"{"b": {"b", "b2"}}"#);
-    for (_, command) in commands() {
-        assert_eq!(version::since(&command), version::RELEASE_0_2);
-    }
 }
 
 #[test]

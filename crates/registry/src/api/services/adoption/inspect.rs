@@ -244,13 +244,7 @@ async fn ask(
     let question = v1::ActivityQuestion { adoption: Some(question), ..Default::default() };
     let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
     let answer = timeout_at(until, ctx.node.usage.ask(group.primary.clone(), question)).await.ok()?.ok()?;
-    Some(match (answer.adoption, answer.error) {
-        (Some(adoption), _) => Ok(convert::answer_from_wire(adoption)),
-        (None, why) if why.is_empty() => {
-            Err("its agent is too old for this, and must be upgraded".to_owned())
-        }
-        (None, why) => Err(why),
-    })
+    Some(answer.adoption.map(convert::answer_from_wire).ok_or(answer.error))
 }
 
 fn unavailable(group: &Group, why: &str) -> Status {

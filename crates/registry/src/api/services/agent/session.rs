@@ -110,6 +110,10 @@ impl Session {
         };
         parse::short_text("hello.boot_id", &hello.boot_id)?;
         parse::short_text("hello.version", &hello.version)?;
+        version::check_release(&format!("agent {}", self.agent), &hello.version).map_err(|why| {
+            tracing::warn!(why, "a session was refused");
+            error::status(Reason::ProgramVersionUnfit, why, &[])
+        })?;
         let held = DeliveredRecords::parse(&hello.held_records)?.for_agent(hello.facts.as_ref());
         let hello_facts = SessionFacts::default().updated(hello.facts.clone())?;
         self.welcome(hello, outbox).await?;
@@ -246,22 +250,13 @@ impl Session {
 
     /// Proposes reports concurrently, so that one flush of the Raft log can commit several reports.
     async fn reports(&self, mut reports: mpsc::Receiver<StepReport>, outbox: &Outbox) -> Result<(), Status> {
-        let (mut proposals, mut proposed) = (FuturesUnordered::new(), Vec::new());
+        let mut proposals = FuturesUnordered::new();
         loop {
             tokio::select! {
                 Some(report) = reports.recv(), if proposals.len() < REPORTS_MAX => {
-                    // Skip duplicates. An agent of release 0.2 repeats each report every second until the report is
-                    // acknowledged.
-                    let id = (report.key.clone(), report.epoch);
-                    if !proposed.contains(&id) {
-                        proposed.push(id.clone());
-                        proposals.push(async move { self.report(report, outbox).await.map(|()| id) });
-                    }
+                    proposals.push(self.report(report, outbox));
                 }
-                Some(ended) = proposals.next() => {
-                    let ended = ended?;
-                    proposed.retain(|id| *id != ended);
-                }
+                Some(ended) = proposals.next() => ended?,
                 else => return Ok(()),
             }
         }
@@ -349,18 +344,8 @@ impl Session {
         };
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
-        // Omit the fields that older nodes cannot read. Every heartbeat repeats the facts, so these fields are stored
+        // Omit the field that nodes of release 0.4 cannot read. Every heartbeat repeats the facts, so it is stored
         // once the cluster is upgraded.
-        facts.software.take_if(|_| state.cluster.version < version::RELEASE_0_2);
-        facts.encryption.take_if(|_| state.cluster.version < version::RELEASE_0_2);
-        if state.cluster.version < version::RELEASE_0_1 {
-            facts.remove_version_9_fields();
-        }
-        if state.cluster.version < version::RELEASE_0_2
-            && let Some(status) = &mut facts.config
-        {
-            status.remove_version_10_fields();
-        }
         if state.cluster.version < version::RELEASE_0_5
             && let Some(server) = &mut facts.external
         {
@@ -395,13 +380,7 @@ impl Session {
         let key = wire.key.clone();
         let call = self.call_now();
         let proposed = match convert::report(&self.agent, wire) {
-            Ok(mut report) => {
-                if let Some(operation::StepResult::BackupTaken(taken)) = &mut report.result {
-                    // Nodes of release 0.2 do not know about copies of a backup store, so clear `in_copy` until the
-                    // cluster is upgraded.
-                    taken.in_copy &=
-                        self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
-                }
+            Ok(report) => {
                 let permit = policy::for_step(&self.ctx.state(), &call.caller, &report)?;
                 let is_counted = operation::is_counted(&self.ctx.state(), &report);
                 let intent = Intent::new(Command::ReportStep(report));
@@ -461,12 +440,7 @@ impl Session {
             tenant.is_some_and(|tenant| tenant.placement.group == own)
         };
         let (mut tried, mut measured) = (Vec::new(), Vec::new());
-        for mut health in health.into_iter().filter(is_here) {
-            // A node of an earlier release cannot read these fields.
-            if state.cluster.version < reeve_domain::cluster::version::RELEASE_0_4 {
-                health.vitals.sequences = None;
-                health.vitals.ages = Default::default();
-            }
+        for health in health.into_iter().filter(is_here) {
             tried.extend(health.tried.map(|tried| (health.tenant.clone(), tried)));
             measured.push(DatabaseSample {
                 tenant: health.tenant,

@@ -36,14 +36,11 @@ pub(super) async fn drain(
     let group = parse::name("group", &wire.group)?;
     let to = (!wire.to.is_empty()).then(|| parse::name("to", &wire.to)).transpose()?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-    let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
+    let options = convert::online::options_from_wire(wire.options.as_ref())?;
     policy::decide(&state, &call.caller, call.action(), None)?;
     let order = Start {
-        options,
-        measured_bytes: match options {
-            Some(_) => moves::sizes(ctx, &state, &group).await,
-            None => BTreeMap::new(),
-        },
+        options: Some(options),
+        measured_bytes: moves::sizes(ctx, &state, &group).await,
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Drain { to },
@@ -95,7 +92,7 @@ pub(super) async fn upgrade(
     });
     check_names(&wire.tenants)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-    let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
+    let options = convert::online::options_from_wire(wire.options.as_ref())?;
     policy::decide(&state, &call.caller, call.action(), None)?;
     if (wire.accept_differences || wire.accept_row_differences) && wire.tenants.len() != 1 {
         let why = "can leave out parts of a database, so an upgrade allows it for only one tenant at a time; \
@@ -108,11 +105,8 @@ pub(super) async fn upgrade(
         group: group.clone(),
         plan,
         tenants: find_tenants(&state, &wire.tenants)?,
-        options,
-        measured_bytes: match options {
-            Some(_) => moves::sizes(ctx, &state, &group).await,
-            None => BTreeMap::new(),
-        },
+        options: Some(options),
+        measured_bytes: moves::sizes(ctx, &state, &group).await,
     };
     let intent = moving(&state, call, key, order, wire.validate_only);
     let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;

@@ -42,7 +42,7 @@ pub(super) async fn start(
     let key = ctx.key(call, wire)?;
     let to = (!wire.to.is_empty()).then(|| parse::name("to", &wire.to)).transpose()?;
     let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
-    let options = convert::online::options_from_wire(&ctx.state(), wire.options.as_ref())?;
+    let options = convert::online::options_from_wire(wire.options.as_ref())?;
     if wire.plan && !wire.validate_only {
         return Err(BadField::new("plan", "needs validate_only").into());
     }
@@ -55,8 +55,8 @@ pub(super) async fn start(
         to,
         turn: scheduling,
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
-        options: accepted(&state, call, options),
-        measured_bytes: options.and(measured_bytes),
+        options: accepted(&state, call, Some(options)),
+        measured_bytes,
     };
     let mut found = consequences::of_move(&state, &order);
     found.extend(undoable::lost_by_moving(&state, std::slice::from_ref(&tenant)));

@@ -4,7 +4,6 @@
 use reeve_convert::wal_archive as convert;
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
-use reeve_domain::cluster::version;
 use reeve_domain::group::reverted::{self, Choice};
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::values::Name;
@@ -98,7 +97,7 @@ pub(super) fn repository(
         password: password.as_str().to_owned(),
         folder,
         keep_days: store.pitr_days,
-        bases: (state.cluster.version >= version::RELEASE_0_4).then(|| orders.unwrap_or_default()),
+        bases: Some(orders.unwrap_or_default()),
         keep_all: holds_expiry
             || state
                 .groups

@@ -29,7 +29,7 @@ pub(crate) async fn create(
     let url = sink::parse(&wire.sink_url)?;
     let region = parse::name_or_none("region", &wire.region)?;
     let tables = rules::tables("tables", &wire.tables)?;
-    let mask = rules::encode(wire.mask.as_ref(), &tables, ctx.state().cluster.version)?;
+    let mask = rules::encode(wire.mask.as_ref(), &tables)?;
     let mut secrets = Secrets::new(&url);
     let credentials = secrets.set_credentials(&wire.credentials.clone().unwrap_or_default(), &url)?;
 

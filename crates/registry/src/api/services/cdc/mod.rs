@@ -13,7 +13,6 @@ pub(crate) mod update;
 use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_domain::Refusal;
-use reeve_domain::cluster::version;
 use reeve_domain::ids::StreamId;
 use reeve_proto::v1;
 use reeve_proto::v1::cdc_service_server::CdcService;
@@ -113,13 +112,11 @@ impl CdcService for CdcHandler {
     }
 }
 
-/// Checks the caller's role, and returns whether the call must be forwarded to the leader. Until the cluster is
-/// upgraded to release 0.2, no call is forwarded: no stream can exist yet, and the leader may be too old to support
-/// the RPC.
+/// Checks the caller's role, and returns whether the call must be forwarded to the leader.
 fn is_for_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<bool, Status> {
     let state = ctx.state();
     policy::authorize_role(&state, &call.caller, call.action())?;
-    Ok(state.cluster.version >= version::RELEASE_0_2 && !ctx.node.consensus.is_leader())
+    Ok(!ctx.node.consensus.is_leader())
 }
 
 fn stream_id(field: &str, text: &str) -> Result<StreamId, BadField> {

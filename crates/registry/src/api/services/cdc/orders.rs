@@ -7,7 +7,7 @@ use reeve_domain::ids::StreamId;
 use reeve_domain::stream::cdc::edit::Earlier;
 use reeve_domain::stream::cdc::last_event::{self, Ended};
 use reeve_domain::stream::cdc::status::{self, View};
-use reeve_domain::stream::cdc::{self, EDIT_CAPABILITY, Spec};
+use reeve_domain::stream::cdc::{self, Spec};
 use reeve_domain::{Stamp, State};
 use reeve_pki::connector::MESSAGE_BYTES_MAX;
 use reeve_proto::v1;
@@ -36,24 +36,18 @@ pub(super) fn of_group(
     let orders = views.iter().map(|view| without_rules(authority, view, now));
     let mut orders = orders.collect::<Result<Vec<_>, _>>()?;
 
-    let primary = group.primary_member();
-    let can_omit = primary.is_some_and(|member| member.facts.steps.contains(EDIT_CAPABILITY));
     let mut bytes: usize = orders.iter().map(Message::encoded_len).sum();
     let mut has_rules = false;
     for (view, order) in views.iter().zip(&mut orders) {
         let is_known = |report: &v1::StreamReport| {
             report.stream_id == order.stream_id && report.rules_hash == order.rules_hash
         };
-        if can_omit && reports.iter().any(is_known) {
+        if reports.iter().any(is_known) {
             continue;
         }
-        // If a stream uses only the features of release 0.2, never postpone its rules to a later response. An agent
-        // of that release may be running the stream, and such an agent needs the rules in every response. The rules
-        // of these streams always fit in the message.
-        let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
-        let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
+        let limit = if has_rules { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);
-        if !can_omit || bytes + size <= limit {
+        if bytes + size <= limit {
             add_rules(view, order)?;
             (bytes, has_rules) = (bytes + size, true);
         } else {
@@ -137,9 +131,8 @@ fn last(authority: &Authority, id: &StreamId, ended: &Ended, now: Stamp) -> Resu
     })
 }
 
-/// Returns masking rules that forbid sending any column. These rules are a safeguard in case the agent was just
-/// downgraded. An older agent ignores `rules_omitted` and `end_reason`, so it would treat an order without rules as an
-/// order to send all rows, unmasked.
+/// Returns masking rules that forbid sending any column. They are a safeguard, because an order without a mask
+/// means that all rows are sent unmasked.
 fn no_rows() -> Option<v1::MaskRules> {
     Some(v1::MaskRules::default())
 }

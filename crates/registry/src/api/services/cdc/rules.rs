@@ -3,15 +3,11 @@
 use prost::Message;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::Refusal;
-use reeve_domain::cluster::version;
 use reeve_domain::stream::cdc::{self, RULES_BYTES_MAX, command};
 use reeve_proto::v1;
 use tonic::Status;
 
 use crate::api::status;
-
-/// The size limit for stored rules. It applies until all nodes are upgraded from release 0.2.
-const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 
 /// Parses table names, and returns them sorted, as "schema.table". An error gives the index of the first invalid name.
 pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadField> {
@@ -31,20 +27,12 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
 ///
 /// Rules for tables that are not in `tables` are kept, because the parent and child tables of a listed table need
 /// rules too. These extra rules are dropped only if the result would otherwise exceed the size limit.
-pub(super) fn encode(
-    rules: Option<&v1::MaskRules>,
-    tables: &[String],
-    cluster_version: u32,
-) -> Result<Option<Vec<u8>>, BadField> {
+pub(super) fn encode(rules: Option<&v1::MaskRules>, tables: &[String]) -> Result<Option<Vec<u8>>, BadField> {
     let mut encoded = None;
     if let Some(rules) = rules {
         convert::mask::rules_from_wire("mask", rules)?;
-        let bytes_max = match cluster_version >= version::RELEASE_0_3 {
-            true => RULES_BYTES_MAX,
-            false => RULES_BYTES_MAX_0_2,
-        };
         let keeps_all =
-            tables.is_empty() || cdc::rules_bytes(tables, None) + rules.encoded_len() <= bytes_max;
+            tables.is_empty() || cdc::rules_bytes(tables, None) + rules.encoded_len() <= RULES_BYTES_MAX;
         let mut used = rules.clone();
         used.tables.retain(|rule| keeps_all || tables.binary_search(&rule.table).is_ok());
         encoded = Some(used.encode_to_vec());
@@ -70,14 +58,14 @@ mod tests {
 
     #[test]
     fn rules_for_unlisted_tables_are_dropped_only_above_the_size_limit() {
-        for (count, cluster_version, expected) in [(3, 10, 3), (3_000, 10, 1), (3_000, 11, 3_000)] {
+        for (count, expected) in [(3, 3), (3_000, 3_000), (RULES_BYTES_MAX / 16, 1)] {
             let table = |number: usize| v1::MaskTable {
                 table: format!("public.table_{number}"),
                 empty: true,
                 columns: Vec::new(),
             };
             let rules = v1::MaskRules { tables: (0..count).map(table).collect() };
-            let stored = encode(Some(&rules), &[table(1).table], cluster_version).unwrap();
+            let stored = encode(Some(&rules), &[table(1).table]).unwrap();
             assert_eq!(decode(stored.as_deref()).unwrap().unwrap().tables.len(), expected);
         }
     }

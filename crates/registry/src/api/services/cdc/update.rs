@@ -152,7 +152,7 @@ impl<'a> Request<'a> {
                 host: url.host.clone(),
                 region: region.map_err(|refusal| convert::refusal(&refusal))?,
             },
-            mask: self.mask(old, &tables, state.cluster.version)?,
+            mask: self.mask(old, &tables)?,
             tables,
             secrets: secrets.seal(authority, &old.id)?,
             credentials,
@@ -217,9 +217,9 @@ impl<'a> Request<'a> {
         rules::tables(field, &Vec::from_iter(tables.into_iter().cloned()))
     }
 
-    fn mask(&self, old: &Spec, tables: &[String], cluster_version: u32) -> Result<Option<Vec<u8>>, Status> {
+    fn mask(&self, old: &Spec, tables: &[String]) -> Result<Option<Vec<u8>>, Status> {
         if self.wire.clear_mask || self.wire.mask.is_some() {
-            return Ok(rules::encode(self.wire.mask.as_ref(), tables, cluster_version)?);
+            return Ok(rules::encode(self.wire.mask.as_ref(), tables)?);
         }
         let adds_tables = !old.tables.is_empty()
             && (tables.is_empty() || tables.iter().any(|name| old.tables.binary_search(name).is_err()));
@@ -228,7 +228,7 @@ impl<'a> Request<'a> {
                        tables; give the rules for all of the stream's tables";
             return Err(BadField::new("mask", why).into());
         }
-        Ok(rules::encode(rules::decode(old.mask.as_deref())?.as_ref(), tables, cluster_version)?)
+        Ok(rules::encode(rules::decode(old.mask.as_deref())?.as_ref(), tables)?)
     }
 
     fn response(

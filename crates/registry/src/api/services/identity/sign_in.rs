@@ -6,7 +6,6 @@ use reeve_domain::access::identity::provider_session::{self, ProviderSession, Wi
 use reeve_domain::access::identity::session::{self, CreateLink, Kind, RedeemLink};
 use reeve_domain::access::identity::{self, sso};
 use reeve_domain::access::role::Role;
-use reeve_domain::cluster::version;
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::{Command, State};
 use reeve_proto::error::{self, Reason};
@@ -85,9 +84,7 @@ pub(super) async fn start_device(
     _: v1::StartDeviceSignInRequest,
 ) -> Result<v1::StartDeviceSignInResponse, Status> {
     let (verifier, _) = super::new_secret(ctx, "")?;
-    // Use PKCE only once all nodes are upgraded, because an older node could not finish such a flow.
-    let verifier = (ctx.state().cluster.version >= version::RELEASE_0_3).then_some(verifier.as_str());
-    let code = provider(ctx).await?.start_device(verifier).await?;
+    let code = provider(ctx).await?.start_device(verifier.as_str()).await?;
     Ok(v1::StartDeviceSignInResponse {
         token: code.secret,
         url: code.url,
@@ -210,14 +207,11 @@ fn web_url(ctx: &HandlerContext) -> Result<&str, Status> {
 
 async fn provider(ctx: &HandlerContext) -> Result<Provider<'_>, Status> {
     let sso = &ctx.node.sign_ins.sso;
-    let why = if !sso.is_enabled() {
-        "single sign-on is not set up on this node; ask an admin to configure `[sso]` or to give you a join token"
-    } else if ctx.state().cluster.version < version::RELEASE_0_2 {
-        "single sign-on needs cluster version 10; upgrade all nodes first"
-    } else {
-        return Ok(Provider::discover(sso).await?);
-    };
-    Err(error::status(Reason::WrongState, why, &[]))
+    if !sso.is_enabled() {
+        let why = "single sign-on is not set up on this node; ask an admin to configure `[sso]` or to give you a join token";
+        return Err(error::status(Reason::WrongState, why, &[]));
+    }
+    Ok(Provider::discover(sso).await?)
 }
 
 /// Decides whether a person may sign in, and returns their principal and role. If the person is refused, their
@@ -242,7 +236,7 @@ async fn admit(
         policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
         let withdrawal = Withdraw::all(state, &id, why.clone(), account.role.is_err());
         let is_news = withdrawal.is_refused && !state.identities.refused.contains_key(&id);
-        if (is_news || !withdrawal.sessions.is_empty()) && state.cluster.version >= version::RELEASE_0_3 {
+        if is_news || !withdrawal.sessions.is_empty() {
             propose(ctx, call, identity::Command::Withdraw(withdrawal)).await?;
         }
     }
@@ -285,7 +279,7 @@ async fn sign_in(
     let command = identity::Command::SignIn(sso::SignIn {
         principal,
         person: confirmed.account.person,
-        details: (ctx.state().cluster.version >= version::RELEASE_0_3).then(|| Box::new(details)),
+        details: Some(Box::new(details)),
         role,
         kind,
         secret_hash,

@@ -13,7 +13,6 @@ use reeve_convert::key::{provider_subject, recovery_subject};
 use reeve_convert::{BadField, time};
 use reeve_domain::backup::wal_archive;
 use reeve_domain::cluster::keys::{self, Auth, Kind, Order, Provider, ProviderKind, Purpose, needs};
-use reeve_domain::cluster::version;
 use reeve_domain::consequence::Consequence;
 use reeve_domain::machine::request::Key;
 use reeve_domain::{Command, Refusal, State};
@@ -231,7 +230,6 @@ impl KeyHandler {
         purpose: Purpose,
         edit: Edit,
     ) -> Result<u64, Status> {
-        version::check(state, &Command::Keys(Order::Cancel)).map_err(|refusal| convert::refusal(&refusal))?;
         policy::decide(state, &call.caller, call.action(), None)?;
         let own = current_ring(&self.ctx, state)?;
         let (generation, now) = (state.keys.generation + 1, controllers::now(state));

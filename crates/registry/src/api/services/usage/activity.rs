@@ -7,8 +7,8 @@ use reeve_convert as convert;
 use reeve_convert::{BadField, time};
 use reeve_domain::access::policy::approval::READ_ERRORS;
 use reeve_domain::backup::restore::Purpose;
+use reeve_domain::group::Member;
 use reeve_domain::group::external::features::{self, Feature};
-use reeve_domain::group::{Member, usage};
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::frozen_text;
 use reeve_domain::machine::operation::{Goal, StepAssignee, Task};
@@ -26,12 +26,11 @@ use crate::api::status;
 use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
-/// How long to wait for the agents' answers. Older agents poll once a second. The wait must end within five
-/// seconds, which is the timeout of a call forwarded to the leader.
+/// How long to wait for the agents' answers. The wait must end within five seconds, which is the timeout of a call
+/// forwarded to the leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The wait for agents ends this long before the call's deadline, so that the response reaches the caller in time.
 const MARGIN: Duration = Duration::from_millis(300);
-pub(super) const TOO_OLD: &str = "its agent is too old for this, and must be upgraded";
 
 pub(super) async fn get(
     ctx: &HandlerContext,
@@ -69,7 +68,7 @@ pub(super) async fn get(
             }
             let mut activity = ask(ctx, call, member, question).await;
             if is_primary && activity.error.is_empty() && activity.largest_tables.is_none() {
-                activity.largest_tables = Some(tables_not_checked(member));
+                activity.largest_tables = Some(tables_not_checked());
             }
             if activity.error.is_empty() && activity.slow_log.is_none() {
                 activity.slow_log = slow_statement_ms.map(slow_log_not_checked);
@@ -84,18 +83,15 @@ pub(super) async fn get(
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
-        not_checked: "its agent has not applied the threshold yet, or is too old to support it".to_owned(),
+        not_checked: "its agent has not applied the threshold yet".to_owned(),
         ..Default::default()
     }
 }
 
-/// Explains why the primary's answer lists no tables.
-fn tables_not_checked(primary: &Member) -> v1::LargestTables {
-    let why = match primary.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY) {
-        true => "it is not currently running as the primary",
-        false => TOO_OLD,
-    };
-    v1::LargestTables { not_checked: why.to_owned(), ..Default::default() }
+/// The result for a primary whose answer lists no tables.
+fn tables_not_checked() -> v1::LargestTables {
+    let not_checked = "it is not currently running as the primary".to_owned();
+    v1::LargestTables { not_checked, ..Default::default() }
 }
 
 pub(super) async fn cancel(
@@ -132,12 +128,6 @@ pub(super) async fn cancel(
     let Some(member) = group.members.iter().find(|member| member.name == *name) else {
         return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
     };
-    // An older agent would ignore the start times, and signal whichever session has the pid.
-    if let Some((field, _)) = starts.into_iter().find(|(_, start)| start.is_some())
-        && !member.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY)
-    {
-        return Err(BadField::new(field, format!("{name}: {TOO_OLD}")).into());
-    }
 
     let verb = if wire.terminate { "terminate" } else { "cancel" };
     let record = AuditOnly {
@@ -157,7 +147,7 @@ pub(super) async fn cancel(
         ..Default::default()
     };
     let answer = ask(ctx, call, member, question).await;
-    let is_refusal = answer.error.contains(&frozen_text::session(wire.pid)) || answer.error == TOO_OLD;
+    let is_refusal = answer.error.contains(&frozen_text::session(wire.pid));
     if !answer.error.is_empty() && !is_refusal {
         let why = format!(
             "{name}: {}, so it is not known whether session {} was signalled",
@@ -235,10 +225,7 @@ pub(super) async fn read_errors(
         v1::ActivityQuestion { tenant_id: subject.database.to_string(), errors: true, ..Default::default() };
     let answers = join_all(members.into_iter().map(|member| ask(ctx, call, member, question.clone())));
     let of_member = |answer: v1::MemberActivity| {
-        let unanswered = || v1::MemberErrors {
-            not_checked: if answer.error.is_empty() { TOO_OLD.to_owned() } else { answer.error },
-            ..Default::default()
-        };
+        let unanswered = || v1::MemberErrors { not_checked: answer.error, ..Default::default() };
         v1::MemberErrors { member: answer.member, ..answer.logged_errors.unwrap_or_else(unanswered) }
     };
     Ok(v1::ReadErrorsResponse { members: answers.await.into_iter().map(of_member).collect() })
@@ -284,14 +271,14 @@ pub(super) async fn ask(
     question: v1::ActivityQuestion,
 ) -> v1::MemberActivity {
     let failed = |error: &str| v1::MemberActivity { error: error.to_owned(), ..Default::default() };
-    let mut activity = if member.facts.steps.contains(usage::CAPABILITY) {
-        let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
-        match timeout_at(until, ctx.node.usage.ask(member.name.clone(), question)).await {
+    let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
+    let never_reported = member.never_reported(&ctx.state());
+    let mut activity = match never_reported {
+        Some(why) => failed(&why),
+        None => match timeout_at(until, ctx.node.usage.ask(member.name.clone(), question)).await {
             Ok(Ok(activity)) => activity,
             _ => failed("its agent did not answer in time"),
-        }
-    } else {
-        failed(TOO_OLD)
+        },
     };
     activity.member = member.name.to_string();
     activity

@@ -123,9 +123,6 @@ async fn ask(
     if state.is_silent(&member.name) {
         return Err("its agent does not report".to_owned());
     }
-    if !member.facts.steps.contains(advice::CAPABILITY) {
-        return Err("its agent is too old for this, and must be upgraded".to_owned());
-    }
     let question = v1::ActivityQuestion { advice: Some(question), ..Default::default() };
     let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
     match timeout_at(until, ctx.node.usage.ask(member.name.clone(), question)).await {

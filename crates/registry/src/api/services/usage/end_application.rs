@@ -4,13 +4,13 @@ use futures::future::join_all;
 use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_domain::Command;
-use reeve_domain::group::{Member, usage};
+use reeve_domain::group::Member;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::values::Name;
 use reeve_proto::{error, v1};
 use tonic::Status;
 
-use super::activity::{TOO_OLD, ask};
+use super::activity::ask;
 use super::state_if_leader;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
@@ -43,9 +43,7 @@ pub(super) async fn end(
             vec![group.members.iter().find(|member| member.name == *name).ok_or_else(unknown)?]
         }
     };
-    if let Some(old) = members.iter().find(|one| !one.facts.steps.contains(usage::END_APPLICATION_CAPABILITY))
-    {
-        let why = old.never_reported(&state).unwrap_or_else(|| format!("{}: {TOO_OLD}", old.name));
+    if let Some(why) = members.iter().find_map(|member| member.never_reported(&state)) {
         return Err(BadField::new("application", why).into());
     }
 

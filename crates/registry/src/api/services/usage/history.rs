@@ -106,9 +106,6 @@ async fn ask(
     if state.is_silent(&member.name) {
         return Err("its agent is not reporting");
     }
-    if !member.facts.steps.contains(history::CAPABILITY) {
-        return Err("its agent is too old to keep a history, and must be upgraded");
-    }
     let usage = &ctx.node.usage;
     let answer = usage.history.get((member.name.clone(), tenant.cloned()), Instant::now(), || {
         let question = v1::ActivityQuestion {

@@ -9,10 +9,9 @@ mod rebalance;
 mod sync;
 
 use reeve_convert::usage as convert;
-use reeve_domain::cluster::version;
+use reeve_domain::Refusal;
 use reeve_domain::monitoring::top_tenants;
 use reeve_domain::tenant::limits;
-use reeve_domain::{Refusal, State};
 use reeve_proto::v1;
 use reeve_proto::v1::usage_service_server::UsageService;
 use tonic::{Request, Response, Status};
@@ -190,31 +189,5 @@ pub(super) async fn state_if_leader(
 ) -> Result<Option<StateView>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
-    check_version(&state, call)?;
     Ok(ctx.node.consensus.is_leader().then_some(state))
-}
-
-/// Refuses the call until all nodes are upgraded, because a leader of an older release does not implement it.
-fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
-    let needs = match call.rpc {
-        reeve_proto::Rpc::UsageGetLoadHistory | reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,
-        reeve_proto::Rpc::UsageGetAdvice => version::RELEASE_0_4,
-        reeve_proto::Rpc::TenantListServerDatabases
-        | reeve_proto::Rpc::TenantGetAdoptionPlans
-        | reeve_proto::Rpc::TenantListOldLogins => version::RELEASE_0_4,
-        reeve_proto::Rpc::UsageGetRebalancePlan => version::RELEASE_0_3,
-        reeve_proto::Rpc::UsageGetErrorCounts | reeve_proto::Rpc::UsageGetRolloutErrors => {
-            version::RELEASE_0_4
-        }
-        _ => version::RELEASE_0_2,
-    };
-    if state.cluster.version >= needs {
-        return Ok(());
-    }
-    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
-        command: call.rpc.path().rsplit('/').next().unwrap_or_default().to_owned(),
-        needs,
-        is: state.cluster.version,
-        behind: String::new(),
-    }))
 }

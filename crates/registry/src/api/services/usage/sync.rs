@@ -28,7 +28,6 @@ pub(super) async fn sync(
     let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
     policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
     let agent = call.caller.agent().ok_or_else(denied)?;
-    super::check_version(&ctx.state(), call)?;
     if !ctx.node.consensus.is_leader() {
         return ctx.at_leader_once(call, &wire).await;
     }
@@ -42,12 +41,10 @@ pub(super) async fn sync(
         let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));
         response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
         let report = convert::report_from_wire(report);
-        // Record the databases' sizes and quota states only after all nodes are upgraded. A node of an earlier release
-        // cannot read these statistics.
-        if group.primary == agent && state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_3 {
+        if group.primary == agent {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             let loads = placed.filter_map(|id| report.databases.get_key_value(id));
-            ctx.node.database_stats.note_growth(loads, state.cluster.version);
+            ctx.node.database_stats.note_growth(loads);
         }
         ctx.node.usage.record(&state, group, agent.clone(), report);
         if let Some(failing) = &wire.failing {
@@ -73,10 +70,6 @@ fn record_failing(
     agent: &Name,
     wire: &v1::FailingTenants,
 ) {
-    // A node of an earlier release cannot read the result of the check.
-    if state.cluster.version < reeve_domain::cluster::version::RELEASE_0_4 {
-        return;
-    }
     let now = crate::controllers::wall();
     let checks: Vec<_> = ctx.node.usage.with_failing(|reports| {
         reports.insert(agent.clone(), reeve_convert::errors::failing_from_wire(wire), now);

@@ -3,6 +3,7 @@
 pub(super) mod adoption;
 pub(super) mod agent_findings;
 pub(super) mod agent_records;
+mod agent_release;
 pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod external;

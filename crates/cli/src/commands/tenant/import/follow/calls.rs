@@ -6,7 +6,6 @@ use reeve_client::v1;
 use reeve_import::dump::Dump;
 use reeve_import::follow::{Call, Caller, CallerError, Loader};
 
-use super::too_old;
 use crate::commands::tenant::create;
 use crate::commands::tenant::import::Import;
 use crate::failure::Failure;
@@ -78,9 +77,6 @@ impl Loader for NewTenant<'_> {
 
     fn upload<'a>(&'a self, dump: Dump, operation: &'a v1::Operation) -> Call<'a, ()> {
         call(async move {
-            if operation.move_status.is_none() {
-                return Err(too_old(&self.import.create.slug));
-            }
             let id = &operation.id;
             self.session.say(&format!("{id}  (reeve op watch {id})"));
             self.import.upload(dump, id, self.session).await

@@ -12,7 +12,6 @@ mod needs;
 use clap::Args;
 use reeve_client::v1;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_import::follow::{Address, Foreign, Needs, Options, Run};
 use serde::Serialize;
 
@@ -63,12 +62,10 @@ impl FollowArgs {
 pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option<v1::Operation>, Failure> {
     let mut signals = Signals::catch()?;
     let address = Address::parse(&import.from)?;
-    // The version is unknown if the caller lacks the permission to read it.
-    let version = signals.or(async { Ok::<_, Failure>(session.cluster_version().await.ok()) }).await?;
     let origin = address.origin();
     signals.or(recover::wait_for_earlier(&import.create.slug, import.label(), &origin, session)).await?;
     signals.or(import.create.choose_channel(session)).await?;
-    signals.or(check_order(import, version, session)).await?;
+    signals.or(check_order(import, session)).await?;
     let channel = import.channel(session).await;
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;
     let leftovers = signals.or(foreign.leftovers()).await?;
@@ -101,7 +98,6 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
             import.differences.accept_row_differences,
         ),
         abandoned_slots,
-        records_pause: version >= Some(RELEASE_0_4),
     };
     let run = Run::new(&foreign, &closer, options, session);
     let table = history_table(&channel);
@@ -111,10 +107,7 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
 }
 
 /// Validates the new tenant with the registry, before the source is touched.
-async fn check_order(import: &Import, version: Option<u32>, session: &Session) -> Result<(), Failure> {
-    if version.is_some_and(|version| version < RELEASE_0_3) {
-        return Err(too_old(&import.create.slug));
-    }
+async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
     let request = v1::CreateTenantRequest {
         import: Some(import.following.order()),
         validate_only: true,
@@ -122,10 +115,6 @@ async fn check_order(import: &Import, version: Option<u32>, session: &Session) -
     };
     let response = session.api()?.tenants().create_tenant(session.ask(request)).await;
     response.map(drop).map_err(|status| import.refused(status.into()))
-}
-
-fn too_old(slug: &str) -> Failure {
-    Failure::too_old(format!("{slug} was not imported"), "--follow")
 }
 
 #[derive(Serialize)]

@@ -70,7 +70,7 @@ fn variable(name: &str) -> Option<PathBuf> {
 }
 
 /// The file's path for a user with this home folder.
-pub(crate) fn path_in(home: Option<PathBuf>) -> Result<PathBuf> {
+pub fn path_in(home: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(path) = variable("REEVE_CONFIG") {
         return Ok(path);
     }
@@ -91,12 +91,19 @@ impl Context {
     }
 }
 
+/// The name of the companion context that holds a service identity. If that context exists, `reeve psql` and
+/// `reeve url` read passwords with it instead of with `context`.
+pub fn sql_context(context: &str) -> String {
+    format!("{context}-sql")
+}
+
 /// Saves a context and makes it the current context. An existing context of the same name is replaced.
 pub fn write(name: &str, nodes: &[String], ca: &Path, cert: &Path, key: &Path) -> Result<()> {
     add(&path()?, name, Context::new(nodes, ca, cert, key)?)
 }
 
-pub(crate) fn add(path: &Path, name: &str, context: Context) -> Result<()> {
+/// Like [`write()`], for the file at `path`.
+pub fn add(path: &Path, name: &str, context: Context) -> Result<()> {
     let mut contexts = Contexts::load(path)?;
     contexts.contexts.insert(name.to_owned(), context);
     contexts.current = Some(name.to_owned());

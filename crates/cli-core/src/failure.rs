@@ -193,7 +193,7 @@ impl From<anyhow::Error> for Failure {
 }
 
 /// Converts a refusal to a failure that begins with `what`, the action that failed.
-pub(crate) fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
+pub fn refused(what: impl Into<String>) -> impl FnOnce(tonic::Status) -> Failure {
     move |status| Failure::from(status).doing(what)
 }
 

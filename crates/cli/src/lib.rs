@@ -26,9 +26,6 @@ pub mod app;
 mod args;
 pub mod commands;
 mod connect;
-pub mod context_file;
-pub mod failure;
-mod files;
 mod help;
 pub mod output;
 pub mod program;
@@ -39,3 +36,6 @@ mod signals;
 mod transfer;
 mod verbs;
 mod wait;
+
+use reeve_cli_core::files;
+pub use reeve_cli_core::{context_file, failure};

@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
 use reeve_bootstrap::IdentityFiles;
+use reeve_cli_core::Caller;
+use reeve_cli_core::context_file::{self, Context, Contexts, sql_context};
+use reeve_cli_core::failure::Failure;
+use reeve_cli_core::files;
 use rustix::process::geteuid;
 
-use super::layout::as_user;
-use crate::connect::login::sql_context;
-use crate::connect::sql_identity;
-use crate::context_file::{self, Context, Contexts};
-use crate::failure::Failure;
-use crate::files;
-use crate::session::Session;
+use crate::layout::as_user;
+use crate::sql_identity;
 
 /// A person's Unix account on this machine.
-pub(crate) struct Account {
+pub struct Account {
     /// The login name. It is empty if the environment has none.
     pub name: String,
     pub context_file: PathBuf,
@@ -29,13 +29,13 @@ pub(crate) struct Account {
 
 impl Account {
     /// The user that this process runs as.
-    pub(super) fn current() -> Result<Account, Failure> {
+    pub(crate) fn current() -> Result<Account, Failure> {
         let name = env::var("USER").or_else(|_| env::var("LOGNAME")).unwrap_or_default();
         Ok(Account { name, context_file: context_file::path()?, ids: None })
     }
 
     /// The user who ran sudo, or else the current user.
-    pub(super) fn behind_sudo() -> Result<Account, Failure> {
+    pub(crate) fn behind_sudo() -> Result<Account, Failure> {
         let Some(name) = env::var("SUDO_USER").ok().filter(|name| geteuid().is_root() && !name.is_empty())
         else {
             return Account::current();
@@ -49,19 +49,19 @@ impl Account {
     }
 
     /// The folder for a cluster's identities and root key. Its layout is the one that `reeve cluster init` writes.
-    pub(crate) fn folder(&self, cluster: &str) -> PathBuf {
+    pub fn folder(&self, cluster: &str) -> PathBuf {
         self.context_file.with_file_name(cluster)
     }
 
     /// The saved context that is named after the cluster.
-    pub(crate) fn context(&self, cluster: &str) -> Result<Option<Context>, Failure> {
+    pub fn context(&self, cluster: &str) -> Result<Option<Context>, Failure> {
         Ok(Contexts::load(&self.context_file)?.contexts.remove(cluster))
     }
 
     /// Copies the admin's identity and the root key from `from` into the person's folder for the cluster, and makes
     /// that identity the current context. The root key is copied because `reeve host invite node` needs it. If the
     /// person's folder already holds a different root key, the old key is kept under another name.
-    pub(crate) fn save_admin(&self, cluster: &str, from: &Path, node: String) -> Result<Context, Failure> {
+    pub fn save_admin(&self, cluster: &str, from: &Path, node: String) -> Result<Context, Failure> {
         let folder = self.folder(cluster);
         let (source, saved) = (IdentityFiles::admin(from), IdentityFiles::admin(&folder));
         let read = |path: &Path| fs::read(path).with_context(|| format!("cannot read {}", path.display()));
@@ -86,30 +86,36 @@ impl Account {
 
     /// Enrolls the identity that `reeve psql` uses to read passwords, and saves it as the context `CLUSTER-sql`. Does
     /// nothing if that context holds an identity that the person enrolled by hand.
-    pub(crate) async fn save_sql_identity(&self, cluster: &str, admin: &Session) -> Result<(), Failure> {
-        let (name, folder) = (sql_context(cluster), self.folder(cluster).join("sql"));
-        let [ca, cert, key] = ["root.crt", "client.crt", "client.key"].map(|file| folder.join(file));
-        let context = Context::new(&admin.meant()?.nodes, &ca, &cert, &key)?;
-        if self.context(&name)?.is_some_and(|saved| saved.cert != context.cert) {
-            return Ok(());
-        }
-        let Some(identity) = sql_identity::enroll(admin).await? else {
-            return Ok(());
-        };
-        as_user(&self.name, self.ids, || {
-            identity.save(&context)?;
-            let mut contexts = Contexts::load(&self.context_file)?;
-            contexts.contexts.insert(name, context);
-            Ok(contexts.save(&self.context_file)?)
+    pub fn save_sql_identity<'a>(
+        &'a self,
+        cluster: &'a str,
+        admin: &'a dyn Caller,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let (name, folder) = (sql_context(cluster), self.folder(cluster).join("sql"));
+            let [ca, cert, key] = ["root.crt", "client.crt", "client.key"].map(|file| folder.join(file));
+            let context = Context::new(&admin.selected_context()?.nodes, &ca, &cert, &key)?;
+            if self.context(&name)?.is_some_and(|saved| saved.cert != context.cert) {
+                return Ok(());
+            }
+            let Some(identity) = sql_identity::enroll(admin).await? else {
+                return Ok(());
+            };
+            as_user(&self.name, self.ids, || {
+                identity.save(&context)?;
+                let mut contexts = Contexts::load(&self.context_file)?;
+                contexts.contexts.insert(name, context);
+                Ok(contexts.save(&self.context_file)?)
+            })
         })
     }
 
     /// Checks that the person can write the context file and the files next to it.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         let path = std::path::absolute(&self.context_file).map_err(anyhow::Error::from)?;
         as_user(&self.name, self.ids, || {
             Contexts::load(&path)?;
-            super::checks::writable(path.parent().unwrap_or(&path))
+            crate::checks::writable(path.parent().unwrap_or(&path))
                 .map_err(|failure| failure.fix("make that folder writable, or set REEVE_CONFIG"))
         })
     }

@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use reeve_bootstrap::tables::{merge, text};
+use reeve_cli_core::failure::{Exit, Failure};
 use rustix::fs::Access;
 use toml::{Table, toml};
 
-use super::invite::NewAgent;
-use super::join::write_readable;
-use super::layout::Layout;
-use crate::failure::{Exit, Failure};
+use crate::invite::NewAgent;
+use crate::join::write_readable;
+use crate::layout::Layout;
 
 /// The addresses that the host's name resolves to on this machine.
-pub(super) fn resolve(host: &str) -> Result<Vec<IpAddr>, Failure> {
+pub(crate) fn resolve(host: &str) -> Result<Vec<IpAddr>, Failure> {
     let found = (host, 0u16).to_socket_addrs().map_err(|error| {
         Failure::usage(format!("the name {host} cannot be resolved"), error.to_string())
             .fix("give --host the name or IP address at which other machines reach this one")
@@ -27,7 +27,7 @@ pub(super) fn resolve(host: &str) -> Result<Vec<IpAddr>, Failure> {
 
 /// Checks that a service can listen on the address. `flag` is the command-line flag that the error suggests for
 /// choosing another port.
-pub(super) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
+pub(crate) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
     let Err(error) = TcpListener::bind(address) else {
         return Ok(());
     };
@@ -45,7 +45,7 @@ pub(super) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
     })
 }
 
-pub(super) fn systemd() -> Result<(), Failure> {
+pub(crate) fn systemd() -> Result<(), Failure> {
     match Path::new("/run/systemd/system").is_dir() {
         true => Ok(()),
         false => {
@@ -56,12 +56,12 @@ pub(super) fn systemd() -> Result<(), Failure> {
 }
 
 /// The path itself if it exists, or else the nearest folder above it that exists.
-pub(super) fn nearest_existing(path: &Path) -> &Path {
+pub(crate) fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|above| above.exists()).unwrap_or(path)
 }
 
 /// Checks that the current thread's user can create files in the folder, or can create the folder.
-pub(super) fn writable(folder: &Path) -> Result<(), Failure> {
+pub(crate) fn writable(folder: &Path) -> Result<(), Failure> {
     let existing = nearest_existing(folder);
     let what = format!("cannot write to {}", existing.display());
     if !existing.is_dir() {
@@ -73,7 +73,7 @@ pub(super) fn writable(folder: &Path) -> Result<(), Failure> {
 
 /// Checks that other users can enter every folder above `path`. This matters because an agent that runs as root starts
 /// PostgreSQL as another user.
-pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
+pub(crate) fn reachable(path: &Path) -> Result<(), Failure> {
     let is_closed =
         |above: &&Path| above.metadata().is_ok_and(|found| found.is_dir() && found.mode() & 0o001 == 0);
     match path.ancestors().skip(1).find(is_closed) {
@@ -87,7 +87,7 @@ pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
 }
 
 /// Checks PostgreSQL and pgBackRest, or the external server and its account. `flags` are those of `reeve-agent check`.
-pub(super) fn agent(layout: &Layout, agent: &NewAgent, node: String, flags: &[&str]) -> Result<(), Failure> {
+pub(crate) fn agent(layout: &Layout, agent: &NewAgent, node: String, flags: &[&str]) -> Result<(), Failure> {
     let mut settings = agent.settings(vec![node]);
     merge(&mut settings, &layout.paths());
     let server_ca = agent.external.as_ref().map(|server| server.ca_pem.as_str());
@@ -98,7 +98,7 @@ pub(super) fn agent(layout: &Layout, agent: &NewAgent, node: String, flags: &[&s
 }
 
 /// Runs `reeve-agent check` as the agent's user, with a temporary configuration. Returns its error, if it fails.
-pub(super) fn agent_objection(
+pub(crate) fn agent_objection(
     layout: &Layout,
     mut settings: Table,
     server_ca: Option<&str>,

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
+use reeve_cli_core::failure::Failure;
 use rustix::process::geteuid;
 use sha2::{Digest, Sha256};
 
-use super::checks;
-use super::join::{read_if_exists, write_readable};
-use super::layout::{Layout, Service};
-use super::process::systemctl;
-use crate::failure::Failure;
+use crate::checks;
+use crate::join::{read_if_exists, write_readable};
+use crate::layout::{Layout, Service};
+use crate::process::systemctl;
 
 const NODE_FOLDERS: [&str; 2] = ["audit", reeve_domain::backup::registry::FOLDER];
 /// The agent's subfolders. This module must not create them, because Reeve takes their presence as proof that the
@@ -26,7 +26,7 @@ const PROTECTED: [&str; 9] =
     ["/boot", "/dev", "/etc", "/home", "/root", "/run/user", "/tmp", "/usr", "/var/tmp"];
 
 /// Checks that [`share`] can make the folder usable.
-pub(super) fn check(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), Failure> {
+pub(crate) fn check(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), Failure> {
     let unusable = |why: String| Failure::usage(format!("{} cannot be the store", folder.display()), why);
     if let Some(parent) = folder.parent().filter(|parent| !parent.is_dir()) {
         let failure = unusable(format!("{} is not a folder", parent.display()));
@@ -62,7 +62,7 @@ pub(super) fn check(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), 
 /// Creates the folder if it is missing, makes each service's user the owner of that service's subfolders, and lets the
 /// systemd units write to the folder. The agent's user may become the owner of the folder itself, but only if the
 /// folder holds nothing but a store. A running node is restarted.
-pub(super) fn share(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), Failure> {
+pub(crate) fn share(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), Failure> {
     let failed = |path: &Path| format!("cannot prepare {} for the services", path.display());
     let open_to_all = || fs::set_permissions(folder, Permissions::from_mode(0o755));
     if !folder.exists() {

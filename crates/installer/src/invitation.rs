@@ -1,8 +1,7 @@
 //! The invitation file: everything that a host needs to become a registry node or an agent.
 
+use reeve_cli_core::failure::Failure;
 use serde::{Deserialize, Serialize};
-
-use crate::failure::Failure;
 
 const FORMAT: u64 = 1;
 /// The format of an external agent's invitation. Release 0.2 cannot set up such an agent, and refuses this format.

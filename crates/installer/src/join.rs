@@ -1,31 +1,28 @@
-//! `reeve host join`: writes this host's configuration from an invitation, gets its certificate and starts its service.
+//! Writes this host's configuration from an invitation, gets its certificate and starts its service.
 //!
-//! Every step is skipped if it is already done, so the command can be repeated after a failure.
+//! Every step is skipped if it is already done, so a join can be repeated after a failure.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind, IsTerminal, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
-use clap::Args;
 use reeve_bootstrap::IdentityFiles;
 use reeve_bootstrap::tables::merge;
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::{Exit, Failure};
 use reeve_client::JoinToken;
 use reeve_domain::consequence::Kind;
 use reeve_storage::files::AtomicWrite;
 use toml::{Table, Value};
 
-use super::invitation::{Invitation, Role};
-use super::layout::{Layout, Service};
-use super::{checks, process};
-use crate::failure::{Exit, Failure};
-use crate::output::shell_word;
-use crate::session::Session;
+use crate::invitation::{Invitation, Role};
+use crate::layout::{Layout, Service};
+use crate::{checks, process};
 
-const INVITATION_BYTES_MAX: u64 = 1 << 20;
 const CONFIG_HEADER: &str = "# Written by Reeve. You may edit it; it is never overwritten.\n";
 /// These keys must have the same values in an existing configuration and in the invitation. Otherwise the join fails.
 const IDENTIFYING: [&str; 9] = [
@@ -40,71 +37,60 @@ const IDENTIFYING: [&str; 9] = [
     "external.password_env",
 ];
 
-/// Set up this machine from an invitation, and start its service
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  reeve host invite node n2.example | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
-)]
-pub struct Join {
-    /// The invitation file; standard input by default
-    file: Option<PathBuf>,
-    /// Keep the configuration and the data in this folder
-    ///
-    /// The files belong to the current user, and no service is started.
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
-    /// Where a node keeps the root key; by default next to the configuration
-    #[arg(long, value_name = "FILE")]
-    root_key: Option<PathBuf>,
-    /// Do not enable and start the systemd service
-    #[arg(long)]
-    no_start: bool,
+/// Where a host keeps its files, and whether its service is started.
+pub struct Options {
+    /// The folder for the configuration and the data. The files then belong to the current user, and no service is
+    /// started.
+    pub dir: Option<PathBuf>,
+    /// Where a node keeps the root key; by default next to the configuration.
+    pub root_key: Option<PathBuf>,
+    pub no_start: bool,
 }
 
-pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
-    let mut invitation = read_invitation(args.file.as_deref())?;
+/// Sets up this machine from the invitation. Returns where its files are.
+pub fn run(mut invitation: Invitation, options: &Options, caller: &dyn Caller) -> Result<Layout, Failure> {
     merge(&mut invitation.settings, &invitation.optional_settings);
     let service = match invitation.role {
         Role::Agent { .. } => Service::Agent,
         Role::ExternalAgent { .. } => Service::ExternalAgent,
         Role::FirstNode { .. } | Role::Node { .. } => Service::Registry,
     };
-    if args.dir.is_none() && !args.no_start && get(&invitation.settings, "external.password_env").is_some() {
+    if options.dir.is_none()
+        && !options.no_start
+        && get(&invitation.settings, "external.password_env").is_some()
+    {
         let why = "the password is in an environment variable, which a systemd service does not inherit";
         return Err(Failure::usage("this host was not set up", why).fix(
             "invite this host with --password-file; or join with --no-start and give the service an EnvironmentFile",
         ));
     }
     let absolute = |path: &PathBuf| std::path::absolute(path).map_err(anyhow::Error::from);
-    let mut layout = match &args.dir {
+    let mut layout = match &options.dir {
         Some(dir) => Layout::in_folder(service, absolute(dir)?),
         None => Layout::system(service)?,
     };
-    if let Some(path) = &args.root_key {
+    if let Some(path) = &options.root_key {
         layout.root_key = absolute(path)?;
     }
-    let is_member = install(&layout, &invitation, session)?;
-
-    let (name, config) = (service.name(), shell_word(&layout.config));
-    if args.dir.is_some() {
-        session.say(&format!("start it with: {} --config {config}", service.program()));
-    } else if args.no_start {
-        session.say(&format!("start it with: systemctl enable --now {name}"));
-    } else {
+    let is_member = install(&layout, &invitation, caller)?;
+    if options.dir.is_none() && !options.no_start {
         // Restart after a join, because an agent may still be running with its expired certificate.
         process::enable(service, if is_member { "start" } else { "restart" })?;
-        session.say(&format!("{name} is running; its settings are in {config}"));
     }
-    Ok(())
+    Ok(layout)
 }
 
 /// Writes the host's files, and gets its identity. Returns whether the host had joined before.
-pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Session) -> Result<bool, Failure> {
+pub(crate) fn install(
+    layout: &Layout,
+    invitation: &Invitation,
+    caller: &dyn Caller,
+) -> Result<bool, Failure> {
     let (host, is_new) = Host::new(layout, &invitation.settings)?;
     let is_member = host.is_member(&invitation.role)?;
     if !is_member {
         host.check_postgres(&invitation.role)?;
-        host.check_archiving(&invitation.role, session)?;
+        host.check_archiving(&invitation.role, caller)?;
     }
     host.layout.make_state_dir()?;
     host.layout.make_config_dir()?;
@@ -119,21 +105,21 @@ pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Sessio
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
         on_trial.extend(is_new.then(|| host.layout.config.clone()));
         if !is_new {
-            host.report_kept_settings(invitation, server_ca, session)?;
+            host.report_kept_settings(invitation, server_ca, caller)?;
         }
     }
     if is_new {
         host.write_config()?;
     }
     if is_member {
-        session.say("this host has already joined; the invitation was not used");
+        caller.info("this host has already joined; the invitation was not used");
     } else {
         let joined = host.layout.as_owner(|| host.join(invitation));
         for file in on_trial.iter().filter(|_| joined.is_err()) {
             // If the removal fails, the next attempt reports the leftover file.
             let _ = fs::remove_file(file);
         }
-        session.say(&joined?);
+        caller.info(&joined?);
     }
     Ok(is_member)
 }
@@ -141,7 +127,7 @@ pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Sessio
 /// Installs a cluster's first node from the folder `from`, which holds the node's certificate and data. The data
 /// folder is put in place last. So if that folder exists, the installation is complete, and this function does
 /// nothing.
-pub(super) fn install_node(
+pub(crate) fn install_node(
     layout: &Layout,
     settings: &Table,
     root_key: &str,
@@ -174,21 +160,6 @@ pub(super) fn install_node(
         let renamed = reeve_storage::files::rename(&part, &data_dir);
         Ok(renamed.with_context(|| format!("cannot create {}", data_dir.display()))?)
     })
-}
-
-fn read_invitation(file: Option<&Path>) -> Result<Invitation, Failure> {
-    let source: Box<dyn Read> = match file.filter(|file| file.as_os_str() != "-") {
-        Some(file) => Box::new(File::open(file).with_context(|| format!("cannot read {}", file.display()))?),
-        None if io::stdin().is_terminal() => {
-            let failure = Failure::usage("no invitation was given", "");
-            return Err(failure.fix("name the file that `reeve host invite` wrote, or pipe it in"));
-        }
-        None => Box::new(io::stdin()),
-    };
-    let mut bytes = Vec::new();
-    let read = source.take(INVITATION_BYTES_MAX).read_to_end(&mut bytes);
-    read.context("cannot read the invitation")?;
-    Invitation::parse(&bytes)
 }
 
 fn existing_config(path: &Path, invited: &Table) -> Result<Option<Table>, Failure> {
@@ -304,7 +275,7 @@ impl Host {
     }
 
     /// Checks that a new server could archive its WAL. A server that already exists must be able to rejoin either way.
-    fn check_archiving(&self, role: &Role, session: &Session) -> Result<(), Failure> {
+    fn check_archiving(&self, role: &Role, caller: &dyn Caller) -> Result<(), Failure> {
         if !matches!(role, Role::Agent { .. }) || self.path("postgres.data_dir")?.join("PG_VERSION").exists()
         {
             return Ok(());
@@ -314,7 +285,7 @@ impl Host {
         };
         let found =
             Kind::NoPitr.because(format!("this host could not archive WAL for restores by time: {why}"));
-        session.check_consequences(&[found], false).map_err(|failure| {
+        caller.confirm(&[found]).map_err(|failure| {
             failure
                 .doing("this host was not set up")
                 .fix("install what is missing and repeat the command, or add --allow-no-pitr")
@@ -361,20 +332,20 @@ impl Host {
         &self,
         invitation: &Invitation,
         pem: &str,
-        session: &Session,
+        caller: &dyn Caller,
     ) -> Result<(), Failure> {
         let (config, ca_file) = (self.layout.config.display(), self.path("external.ca_file")?);
         let invited = invitation.settings.get("external").and_then(Value::as_table);
         for (key, value) in invited.into_iter().flatten() {
             if get(&self.config, &format!("external.{key}")) != Some(value) {
-                session.say(&format!(
+                caller.info(&format!(
                     "{config} is kept, though its `external.{key}` differs from the invitation's"
                 ));
             }
         }
         if !holds_ca(&ca_file, pem) {
-            session
-                .say(&format!("{} is kept, though it differs from the invitation's CA", ca_file.display()));
+            caller
+                .info(&format!("{} is kept, though it differs from the invitation's CA", ca_file.display()));
         }
         Ok(())
     }
@@ -442,14 +413,14 @@ fn conflict(why: String, fix: &str) -> Failure {
     Failure::new(Exit::Conflict, "this host was not set up", why).fix(fix)
 }
 
-pub(super) fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
+pub(crate) fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
         Some((section, key)) => table.get(section)?.get(key),
         None => table.get(key),
     }
 }
 
-pub(super) fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
+pub(crate) fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
@@ -461,7 +432,7 @@ fn holds_ca(path: &Path, pem: &str) -> bool {
 }
 
 /// Writes a file that the service's user can read, regardless of the umask.
-pub(super) fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
+pub(crate) fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
     write(path, text, None)?;
     let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
     Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)

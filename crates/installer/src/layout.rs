@@ -8,11 +8,10 @@ use std::process::Command;
 
 use anyhow::Context;
 use reeve_bootstrap::tables::text;
+use reeve_cli_core::failure::Failure;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use toml::{Table, toml};
-
-use crate::failure::Failure;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Service {
@@ -165,7 +164,10 @@ impl Layout {
 
     /// Runs `work` as the service's user. Programs that `work` starts run as that user too. Root must not write into
     /// that user's folders, because a symbolic link there could redirect the write.
-    pub fn as_owner<T: Send>(&self, work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
+    pub(crate) fn as_owner<T: Send>(
+        &self,
+        work: impl FnOnce() -> Result<T, Failure> + Send,
+    ) -> Result<T, Failure> {
         as_user(self.service.user(), self.owner, work)
     }
 }
@@ -182,7 +184,7 @@ pub fn make_open_dir(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Runs `work` with the user id and group id of the user `name`, or as the current user if `ids` is `None`.
-pub fn as_user<T: Send>(
+pub(crate) fn as_user<T: Send>(
     name: &str,
     ids: Option<(u32, u32)>,
     work: impl FnOnce() -> Result<T, Failure> + Send,

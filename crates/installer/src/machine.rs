@@ -16,8 +16,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use clap::{Args, value_parser};
+use futures::future::LocalBoxFuture;
 use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses};
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::{Exit, Failure};
 use reeve_client::v1;
 use reeve_domain::Versions;
 use reeve_domain::group::agent_name;
@@ -25,17 +27,13 @@ use reeve_domain::values::Cidr;
 use rustix::process::geteuid;
 use toml::{Table, Value, toml};
 
-use super::account::Account;
-use super::external::ExternalServer;
-use super::invite::{self, NewAgent};
-use super::layout::{Layout, Service, make_open_dir};
-use super::process::{self, Detached};
-use super::{checks, folder_store, join};
-use crate::context_file::Context;
-use crate::failure::{Exit, Failure};
-use crate::session::{GlobalArgs, NodesArgs, Session};
+use crate::account::Account;
+use crate::address::{address, parse_host};
+use crate::invite::{self, ExternalServer, NewAgent, TokenOptions};
+use crate::layout::{Layout, Service, make_open_dir};
+use crate::process::{self, Detached};
+use crate::{checks, folder_store, join};
 
-const HEADING: &str = "This machine";
 /// The offset of each port from `--port`.
 const PEER: u16 = 1;
 const CONSOLE: u16 = 2;
@@ -50,53 +48,22 @@ const POLL: Duration = Duration::from_millis(250);
 /// the agent's and the services' certificates always have three and a half days left, like the node's own.
 const CERTIFICATE_LIFETIME_MS: i64 = 10 * 86_400_000;
 
-// The flag for an external server conflicts with the clap ids `allow` and `port` (see `ExternalArgs`). The id `port`
-// must therefore mean PostgreSQL's port. So the field `port` holds `--postgres-port`, and `base_port` holds `--port`.
-#[derive(Debug, Args)]
-pub(crate) struct MachineArgs {
-    /// The name or IP address at which others reach this machine; by default its host name
-    #[arg(long, value_parser = invite::host, help_heading = HEADING)]
-    host: Option<String>,
-    /// The address to listen on
-    ///
-    /// The default is HOST if HOST is an IP address, and otherwise all addresses.
-    #[arg(long, value_name = "IP", help_heading = HEADING)]
-    bind: Option<IpAddr>,
-    /// The networks from which clients may connect to PostgreSQL, besides this machine
-    #[arg(long, value_delimiter = ',', value_parser = invite::cidr, value_name = "CIDRS", help_heading = HEADING)]
-    allow: Vec<Cidr>,
-    /// The node's port for clients and agents
-    ///
-    /// Other nodes use PORT+1, and the console uses PORT+2. Metrics are on PORT+3 and PORT+13, on loopback.
-    #[arg(
-        long = "port",
-        default_value_t = 7400,
-        value_parser = value_parser!(u16).range(1..=65_522),
-        value_name = "PORT",
-        help_heading = HEADING
-    )]
-    base_port: u16,
-    /// PostgreSQL's port
-    #[arg(
-        long = "postgres-port",
-        default_value_t = 5432,
-        value_parser = value_parser!(u16).range(1..),
-        help_heading = HEADING
-    )]
-    port: u16,
-    /// Keep everything in this folder, and run it as the current user without systemd
-    #[arg(long, value_name = "DIR", help_heading = HEADING)]
-    dir: Option<PathBuf>,
-}
-
-impl MachineArgs {
-    pub(crate) fn dir(&self) -> Option<&Path> {
-        self.dir.as_deref()
-    }
+/// What the user chooses about this machine.
+pub struct Options {
+    /// The name or IP address at which others reach this machine; by default its host name.
+    pub host: Option<String>,
+    pub bind: Option<IpAddr>,
+    /// The networks from which clients may connect to PostgreSQL, besides this machine.
+    pub allow: Vec<Cidr>,
+    /// The node's port for clients and agents. The other ports follow it, up to this port plus 13.
+    pub base_port: u16,
+    pub postgres_port: u16,
+    /// The folder in which everything is kept, and runs as the current user without systemd.
+    pub dir: Option<PathBuf>,
 }
 
 /// This machine, with the paths and addresses of its node and its agent.
-pub(crate) struct Machine {
+pub struct Machine {
     /// The name or IP address at which others reach this machine.
     pub host: String,
     /// The user account in which the admin's identity is saved.
@@ -119,45 +86,45 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Fills in the defaults, and changes nothing. Without `external`, the agent runs its own PostgreSQL.
-    pub(crate) fn new(args: &MachineArgs, external: Option<ExternalServer>) -> Result<Machine, Failure> {
+    pub fn new(options: &Options, external: Option<ExternalServer>) -> Result<Machine, Failure> {
         let service = if external.is_some() { Service::ExternalAgent } else { Service::Agent };
-        Machine::with_agent(args, service, external)
+        Machine::with_agent(options, service, external)
     }
 
     /// Like [`Machine::new`], but expects the agent whose package is installed. A recovery starts no agent for an
     /// external server, but must give the store's files to that agent's user.
-    pub(crate) fn for_recovery(args: &MachineArgs) -> Result<Machine, Failure> {
+    pub fn for_recovery(options: &Options) -> Result<Machine, Failure> {
         let is_installed = |service: Service| process::systemctl(&["cat", service.name()]).is_ok();
         let is_external =
-            args.dir.is_none() && !is_installed(Service::Agent) && is_installed(Service::ExternalAgent);
-        Machine::with_agent(args, if is_external { Service::ExternalAgent } else { Service::Agent }, None)
+            options.dir.is_none() && !is_installed(Service::Agent) && is_installed(Service::ExternalAgent);
+        Machine::with_agent(options, if is_external { Service::ExternalAgent } else { Service::Agent }, None)
     }
 
     /// A machine that listens on free ports of the loopback address, and keeps every file in `dir`.
-    pub(crate) fn for_rehearsal(dir: &Path) -> Result<Machine, Failure> {
+    pub fn for_rehearsal(dir: &Path) -> Result<Machine, Failure> {
         let (ports, span) = (reeve_local::free_ports(40)?, usize::from(AGENT_HTTP));
         let adjacent = ports.windows(span + 1).find(|some| some[span] == some[0] + AGENT_HTTP);
         let base_port = adjacent.context("no adjacent ports are free")?[0];
-        let args = MachineArgs {
+        let options = Options {
             host: Some(Ipv4Addr::LOCALHOST.to_string()),
             bind: None,
             allow: Vec::new(),
             base_port,
-            port: base_port + NODE_HTTP + 1,
+            postgres_port: base_port + NODE_HTTP + 1,
             dir: Some(dir.to_owned()),
         };
-        let mut machine = Machine::new(&args, None)?;
+        let mut machine = Machine::new(&options, None)?;
         machine.is_rehearsal = true;
         machine.account.context_file = dir.join("config/config.toml");
         Ok(machine)
     }
 
     fn with_agent(
-        args: &MachineArgs,
+        options: &Options,
         service: Service,
         external: Option<ExternalServer>,
     ) -> Result<Machine, Failure> {
-        let dir = args.dir.as_deref().map(std::path::absolute).transpose().map_err(anyhow::Error::from)?;
+        let dir = options.dir.as_deref().map(std::path::absolute).transpose().map_err(anyhow::Error::from)?;
         let (node, agent, account) = match &dir {
             Some(dir) => (
                 Layout::in_folder(Service::Registry, dir.join("node")),
@@ -166,19 +133,19 @@ impl Machine {
             ),
             None => (Layout::system(Service::Registry)?, Layout::system(service)?, Account::behind_sudo()?),
         };
-        let host = args.host.clone().or_else(host_name).ok_or_else(|| {
+        let host = options.host.clone().or_else(host_name).ok_or_else(|| {
             Failure::usage("this machine has no usable host name", "").fix("add --host NAME, or --host IP")
         })?;
         let loopback = (host == "localhost").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));
         Ok(Machine {
-            bind: args.bind.or_else(|| host.parse().ok()).or(loopback),
+            bind: options.bind.or_else(|| host.parse().ok()).or(loopback),
             host,
             account,
             bin_dir: None,
             needs_pgbackrest: true,
-            allow: args.allow.clone(),
-            base_port: args.base_port,
-            postgres_port: args.port,
+            allow: options.allow.clone(),
+            base_port: options.base_port,
+            postgres_port: options.postgres_port,
             dir,
             is_rehearsal: false,
             external,
@@ -188,12 +155,12 @@ impl Machine {
     }
 
     /// The addresses at which clients and other nodes reach the node.
-    pub(crate) fn advertised(&self) -> AdvertisedAddresses {
-        let at = |offset: u16| invite::address(&self.host, self.base_port + offset);
+    pub fn advertised(&self) -> AdvertisedAddresses {
+        let at = |offset: u16| address(&self.host, self.base_port + offset);
         AdvertisedAddresses { api: at(0), peer: at(PEER) }
     }
 
-    pub(crate) fn listen(&self) -> ListenAddresses {
+    pub fn listen(&self) -> ListenAddresses {
         ListenAddresses {
             api: self.public(self.base_port).to_string(),
             peer: self.public(self.base_port + PEER).to_string(),
@@ -201,51 +168,51 @@ impl Machine {
         }
     }
 
-    pub(crate) fn console_url(&self) -> String {
-        format!("https://{}", invite::address(&self.host, self.base_port + CONSOLE))
+    pub fn console_url(&self) -> String {
+        format!("https://{}", address(&self.host, self.base_port + CONSOLE))
     }
 
     /// Whether this machine's agent runs its own PostgreSQL.
-    pub(crate) fn runs_postgres(&self) -> bool {
+    pub fn runs_postgres(&self) -> bool {
         self.agent.service == Service::Agent
     }
 
     /// Whether `--allow` was left out, so that only this machine may connect to PostgreSQL.
-    pub(crate) fn allows_only_itself(&self) -> bool {
+    pub fn allows_only_itself(&self) -> bool {
         self.allow.is_empty()
     }
 
     /// The agent's default name. The registry lets an agent share the node's host only if the agent is named after it.
-    pub(crate) fn agent_name(&self) -> String {
+    pub fn agent_name(&self) -> String {
         agent_name::of_host(&self.host).map_or_else(|| "db1".to_owned(), String::from)
     }
 
     /// The name for the first agent of a new group, in a cluster where a lost agent may have the default name.
-    pub(crate) fn agent_name_in(&self, group: &str) -> String {
+    pub fn agent_name_in(&self, group: &str) -> String {
         agent_name::of_group_on_host(group, &self.host).map_or_else(|| group.to_owned(), String::from)
     }
 
     /// The folder in which a command may keep files of its own: `--dir`, or the configuration's folder.
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.dir.as_deref().or(self.node.config.parent()).unwrap_or(Path::new("/"))
     }
 
     /// The node's copy of the root key.
-    pub(crate) fn root_key(&self) -> &Path {
+    pub fn root_key(&self) -> &Path {
         &self.node.root_key
     }
 
     /// Whether a node with data is installed.
-    pub(crate) fn has_node(&self) -> bool {
+    pub fn has_node(&self) -> bool {
         self.node.config.exists() && has_content(&self.node.state_dir.join("data"))
     }
 
-    pub(crate) fn node_config(&self) -> &Path {
+    pub fn node_config(&self) -> &Path {
         &self.node.config
     }
 
     /// The configuration files, keys and data folders that a node or an agent already has on this machine.
-    pub(crate) fn existing_files(&self) -> Vec<PathBuf> {
+    pub fn existing_files(&self) -> Vec<PathBuf> {
         let files = [&self.node.config, &self.node.root_key, &self.agent.config];
         let files = files.into_iter().filter(|file| file.exists());
         let folders =
@@ -254,8 +221,8 @@ impl Machine {
     }
 
     /// Checks the programs, systemd, the ports and the folder store, and returns each problem. Skips the checks for a
-    /// node or an agent that an earlier run has installed. Pass the result to [`refuse`].
-    pub(crate) fn check(&self, store: Option<&Path>, is_dry_run: bool) -> Vec<Failure> {
+    /// node or an agent that an earlier run has installed.
+    pub fn check(&self, store: Option<&Path>, is_dry_run: bool) -> Vec<Failure> {
         let mut results =
             vec![self.node.program().map(drop), checks::resolve(&self.host).map(drop), self.account.check()];
         match &self.dir {
@@ -291,18 +258,18 @@ impl Machine {
         problems
     }
 
-    pub(crate) fn has_external_server(&self) -> bool {
+    pub fn has_external_server(&self) -> bool {
         self.external.is_some()
     }
 
     /// Whether a folder is on the same file system as the node's or the agent's data.
-    pub(crate) fn shares_disk_with(&self, folder: &Path) -> bool {
+    pub fn shares_disk_with(&self, folder: &Path) -> bool {
         let device = |path: &Path| checks::nearest_existing(path).metadata().map(|found| found.dev()).ok();
         [&self.node, &self.agent].into_iter().any(|layout| device(&layout.state_dir) == device(folder))
     }
 
     /// Creates and locks [`Machine::folder`]. A second command cannot take the lock until the returned file is dropped.
-    pub(crate) fn lock(&self) -> Result<File, Failure> {
+    pub fn lock(&self) -> Result<File, Failure> {
         let folder = self.folder();
         make_open_dir(folder)?;
         let file = File::open(folder).with_context(|| format!("cannot open {}", folder.display()))?;
@@ -316,7 +283,7 @@ impl Machine {
     /// Installs the node from the folder `from`, and enables the console. `cluster init` or `cluster snapshot restore`
     /// must have written that folder, using the addresses of [`Machine::advertised`]. The folder's own `registry.toml`
     /// is not read.
-    pub(crate) fn install_node(&self, cluster: &str, from: &Path, node_id: u64) -> Result<(), Failure> {
+    pub fn install_node(&self, cluster: &str, from: &Path, node_id: u64) -> Result<(), Failure> {
         let (cluster, id) = (cluster.to_owned(), i64::try_from(node_id).context("the node's id")?);
         let console = self.public(self.base_port + CONSOLE).to_string();
         let mut settings = toml! {
@@ -336,72 +303,88 @@ impl Machine {
 
     /// Lets both services write to a folder store. Call it before [`Machine::start_agent`]. It restarts a running
     /// node, so call [`Machine::start_node`] afterwards to wait for the node.
-    pub(crate) fn share_store(&self, folder: &Path) -> Result<(), Failure> {
+    pub fn share_store(&self, folder: &Path) -> Result<(), Failure> {
         folder_store::share(folder, &self.node, &self.agent)
     }
 
     /// Starts the node unless it is running, and waits until the cluster has a leader.
-    pub(crate) async fn start_node(&self, admin: &Session) -> Result<v1::GetClusterResponse, Failure> {
-        self.start(&self.node)?;
-        self.wait(&self.node, admin, async || {
-            let request = admin.ask(v1::GetClusterRequest::default());
-            let cluster = admin.api()?.cluster().get_cluster(request).await?.into_inner();
-            Ok((cluster.leader_id != 0).then_some(cluster))
+    pub fn start_node<'a>(
+        &'a self,
+        admin: &'a dyn Caller,
+    ) -> LocalBoxFuture<'a, Result<v1::GetClusterResponse, Failure>> {
+        Box::pin(async move {
+            self.start(&self.node)?;
+            self.wait(&self.node, admin, async || {
+                let request = admin.ask(v1::GetClusterRequest::default());
+                let cluster = admin.api()?.cluster().get_cluster(request).await?.into_inner();
+                Ok((cluster.leader_id != 0).then_some(cluster))
+            })
+            .await
         })
-        .await
     }
 
     /// Waits until the node has raised the cluster version to this release's.
-    pub(crate) async fn wait_for_newest_version(&self, admin: &Session) -> Result<(), Failure> {
-        self.wait(&self.node, admin, async || {
-            let request = admin.ask(v1::GetClusterRequest::default());
-            let cluster = admin.api()?.cluster().get_cluster(request).await?.into_inner();
-            Ok((cluster.cluster_version >= Versions::KNOWN.max).then_some(()))
+    pub fn wait_for_newest_version<'a>(
+        &'a self,
+        admin: &'a dyn Caller,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            self.wait(&self.node, admin, async || {
+                let request = admin.ask(v1::GetClusterRequest::default());
+                let cluster = admin.api()?.cluster().get_cluster(request).await?.into_inner();
+                Ok((cluster.cluster_version >= Versions::KNOWN.max).then_some(()))
+            })
+            .await
         })
-        .await
     }
 
     /// Stops the detached agent, its PostgreSQL and the node.
-    pub(crate) async fn stop(&self) {
-        let Some(dir) = self.dir.as_deref() else {
-            return;
-        };
-        for layout in [&self.agent, &self.node] {
-            Detached::new(layout, dir).stop().await;
-        }
+    pub fn stop(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(dir) = self.dir.as_deref() else {
+                return;
+            };
+            for layout in [&self.agent, &self.node] {
+                Detached::new(layout, dir).stop().await;
+            }
+        })
     }
 
     /// Joins the agent to the cluster, starts it, and waits until it is ready. An agent that has already joined keeps
     /// its name and its group. Returns the agent's group.
-    pub(crate) async fn start_agent(
-        &self,
-        admin: &Session,
-        name: &str,
-        region: &str,
-        group: &str,
-    ) -> Result<v1::Group, Failure> {
-        let name = setting(&self.agent.config, "name")?.unwrap_or_else(|| name.to_owned());
-        if !self.agent.state_dir.join("agent/identity/agent.crt").exists() {
-            // Each invitation needs a request id of its own.
-            let flags = GlobalArgs { request_id: None, quiet: true, ..admin.flags().clone() };
-            let quiet = Session::new(flags, NodesArgs { nodes: admin.nodes().to_vec() });
-            let invitation = self.new_agent(&name, region, group).invite(TOKEN_TTL, false, &quiet).await?;
-            join::install(&self.agent, &invitation, admin)?;
-        }
-        self.start(&self.agent)?;
-        let is_ready = |member: &v1::Member| {
-            member.name == name && member.state() == v1::member::State::Ready && member.last_seen.is_some()
-        };
-        self.wait(&self.agent, admin, async || {
-            let request = admin.ask(v1::ListGroupsRequest::default());
-            let groups = admin.api()?.groups().list_groups(request).await?.into_inner().groups;
-            Ok(groups.into_iter().find(|group| group.members.iter().any(is_ready)))
+    pub fn start_agent<'a>(
+        &'a self,
+        admin: &'a dyn Caller,
+        name: &'a str,
+        region: &'a str,
+        group: &'a str,
+    ) -> LocalBoxFuture<'a, Result<v1::Group, Failure>> {
+        Box::pin(async move {
+            let name = setting(&self.agent.config, "name")?.unwrap_or_else(|| name.to_owned());
+            if !self.agent.state_dir.join("agent/identity/agent.crt").exists() {
+                // Each invitation needs a request id of its own.
+                let token =
+                    TokenOptions { ttl: TOKEN_TTL, is_dry_run: false, request_id: &reeve_client::request_id };
+                let invited = self.new_agent(&name, region, group).invite(token, admin).await?;
+                join::install(&self.agent, &invited.invitation, admin)?;
+            }
+            self.start(&self.agent)?;
+            let is_ready = |member: &v1::Member| {
+                member.name == name
+                    && member.state() == v1::member::State::Ready
+                    && member.last_seen.is_some()
+            };
+            self.wait(&self.agent, admin, async || {
+                let request = admin.ask(v1::ListGroupsRequest::default());
+                let groups = admin.api()?.groups().list_groups(request).await?.into_inner().groups;
+                Ok(groups.into_iter().find(|group| group.members.iter().any(is_ready)))
+            })
+            .await
         })
-        .await
     }
 
     /// How to stop and start the services. `None` if systemd runs them.
-    pub(crate) fn instructions(&self) -> Option<String> {
+    pub fn instructions(&self) -> Option<String> {
         let dir = self.dir.as_deref()?;
         let [node, agent] = [&self.node, &self.agent].map(|layout| Detached::new(layout, dir));
         Some(format!(
@@ -468,7 +451,7 @@ impl Machine {
     async fn wait<T>(
         &self,
         layout: &Layout,
-        admin: &Session,
+        admin: &dyn Caller,
         mut poll: impl AsyncFnMut() -> Result<Option<T>, Failure>,
     ) -> Result<T, Failure> {
         let (unit, began) = (layout.service.name(), Instant::now());
@@ -503,32 +486,6 @@ impl Machine {
     }
 }
 
-/// A session with the identity of `context`, and with the output options of `session`.
-pub(crate) fn session_as(context: &Context, session: &Session) -> Session {
-    let flags = GlobalArgs {
-        ca: Some(context.ca.clone()),
-        cert: Some(context.cert.clone()),
-        key: Some(context.key.clone()),
-        ..session.flags().clone()
-    };
-    Session::new(flags, NodesArgs { nodes: context.nodes.clone() })
-}
-
-/// Fails if a check found a problem. Prints every problem, so that the user can correct all of them at once.
-pub(crate) fn refuse(problems: &[Failure], session: &Session) -> Result<(), Failure> {
-    let Some(first) = problems.first() else {
-        return Ok(());
-    };
-    for problem in problems {
-        session.complain(&format!("✗ {problem}"));
-    }
-    let what = match problems.len() {
-        1 => "a check failed".to_owned(),
-        count => format!("{count} checks failed"),
-    };
-    Err(Failure::new(first.exit, format!("{what}; nothing was changed"), ""))
-}
-
 /// The text of a setting such as `advertise.api`. `None` if the file or the setting is missing.
 pub(crate) fn setting(config: &Path, key: &str) -> Result<Option<String>, Failure> {
     let text = join::read_if_exists(config)?.unwrap_or_default();
@@ -546,7 +503,7 @@ fn has_content(folder: &Path) -> bool {
 fn host_name() -> Option<String> {
     let full = Command::new("hostname").arg("--fqdn").output().ok().filter(|output| output.status.success());
     let name = full.map(|output| output.stdout).or_else(|| fs::read("/proc/sys/kernel/hostname").ok())?;
-    invite::host(&String::from_utf8_lossy(&name)).ok()
+    parse_host(&String::from_utf8_lossy(&name)).ok()
 }
 
 /// The address from which this machine would connect to `target`. Connecting a UDP socket sends nothing.
@@ -561,15 +518,15 @@ mod tests {
     use super::*;
 
     fn machine(dir: &Path, host: &str) -> Machine {
-        let args = MachineArgs {
+        let options = Options {
             host: Some(host.to_owned()),
             bind: None,
             allow: vec![Cidr::parse("10.0.0.0/8").unwrap()],
             base_port: 8400,
-            port: 5432,
+            postgres_port: 5432,
             dir: Some(dir.to_owned()),
         };
-        Machine::new(&args, None).unwrap()
+        Machine::new(&options, None).unwrap()
     }
 
     #[test]

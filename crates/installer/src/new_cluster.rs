@@ -8,15 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use reeve_bootstrap::{InitOptions, cluster_init};
+use reeve_bootstrap::{InitOptions, Region, cluster_init};
+use reeve_cli_core::context_file::Context;
+use reeve_cli_core::failure::{Exit, Failure};
 use reeve_storage::files::{rename, wipe};
 
-use crate::commands::cluster::init::region;
-use crate::commands::host::machine::{self, Machine};
-use crate::context_file::Context;
-use crate::failure::{Exit, Failure};
+use crate::machine::{self, Machine};
 
-pub(super) struct NewCluster<'a> {
+pub struct NewCluster<'a> {
     pub machine: &'a Machine,
     pub name: &'a str,
     pub region: &'a str,
@@ -25,7 +24,7 @@ pub(super) struct NewCluster<'a> {
 
 impl NewCluster<'_> {
     /// Checks that this machine is unused, or that an earlier run set it up with the same options.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub fn check(&self) -> Result<(), Failure> {
         let (machine, waiting) = (self.machine, self.waiting());
         if waiting.exists() {
             return self.check_options(&waiting.join("n1/registry.toml"));
@@ -56,7 +55,7 @@ impl NewCluster<'_> {
     }
 
     /// Creates the cluster unless it exists, installs its node, and saves the admin's identity. Returns that identity.
-    pub(super) fn install(&self) -> Result<Context, Failure> {
+    pub fn install(&self) -> Result<Context, Failure> {
         let (machine, waiting) = (self.machine, self.waiting());
         let part = waiting.with_added_extension("part");
         remove(&part)?;
@@ -65,7 +64,7 @@ impl NewCluster<'_> {
                 cluster: self.name.to_owned(),
                 dir: part.clone(),
                 admin: self.admin.to_owned(),
-                regions: vec![region(self.region)],
+                regions: vec![Region { name: self.region.to_owned(), display_name: self.region.to_owned() }],
                 listen: machine.listen(),
                 advertise: machine.advertised(),
                 peers: Vec::new(),

@@ -7,16 +7,16 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use reeve_cli_core::failure::Failure;
+use reeve_cli_core::shell_word;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::layout::{Layout, Service};
-use crate::failure::Failure;
-use crate::output::shell_word;
+use crate::layout::{Layout, Service};
 
 const POLL: Duration = Duration::from_millis(50);
 
 /// Enables the service's unit, and runs `systemctl VERB` on it.
-pub(super) fn enable(service: Service, verb: &str) -> Result<(), Failure> {
+pub(crate) fn enable(service: Service, verb: &str) -> Result<(), Failure> {
     let unit = service.name();
     systemctl(&["enable", unit]).and_then(|()| systemctl(&[verb, unit])).map_err(|why| {
         Failure::error(format!("this host has joined, but {unit} is not running"), why)
@@ -25,7 +25,7 @@ pub(super) fn enable(service: Service, verb: &str) -> Result<(), Failure> {
 }
 
 /// Runs systemctl. If systemctl fails, returns its error message.
-pub(super) fn systemctl(arguments: &[&str]) -> Result<(), String> {
+pub(crate) fn systemctl(arguments: &[&str]) -> Result<(), String> {
     match Command::new("systemctl").args(arguments).output() {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
@@ -34,20 +34,20 @@ pub(super) fn systemctl(arguments: &[&str]) -> Result<(), String> {
 }
 
 /// A service that runs without systemd. Its log and its pid file are in one folder.
-pub(super) struct Detached<'a> {
+pub(crate) struct Detached<'a> {
     layout: &'a Layout,
     pub log: PathBuf,
     pid_file: PathBuf,
 }
 
 impl<'a> Detached<'a> {
-    pub(super) fn new(layout: &'a Layout, dir: &Path) -> Detached<'a> {
+    pub(crate) fn new(layout: &'a Layout, dir: &Path) -> Detached<'a> {
         let file = |extension| dir.join(layout.service.program()).with_extension(extension);
         Detached { layout, log: file("log"), pid_file: file("pid") }
     }
 
     /// Starts the process, unless it is running. The process outlives this command.
-    pub(super) fn start(&self) -> Result<(), Failure> {
+    pub(crate) fn start(&self) -> Result<(), Failure> {
         if self.is_running() {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl<'a> Detached<'a> {
 
     /// Whether the process in the pid file was started with this service's configuration file. Checking only the pid
     /// is not enough, because another program may have reused the pid.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         let arguments =
             self.pid().and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok()).unwrap_or_default();
         let config = self.layout.config.as_os_str().as_encoded_bytes();
@@ -85,7 +85,7 @@ impl<'a> Detached<'a> {
     }
 
     /// Ends the process, and waits until it has exited. An agent stops its PostgreSQL first.
-    pub(super) async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         if let Some(pid) = self.pid().and_then(Pid::from_raw).filter(|_| self.is_running()) {
             // The process may have exited since.
             let _ = kill_process(pid, Signal::TERM);
@@ -96,12 +96,12 @@ impl<'a> Detached<'a> {
     }
 
     /// The shell command that stops the process.
-    pub(super) fn stop_command(&self) -> String {
+    pub(crate) fn stop_command(&self) -> String {
         format!("kill $(cat {})", shell_word(&self.pid_file))
     }
 
     /// The shell command that starts the process.
-    pub(super) fn start_command(&self) -> String {
+    pub(crate) fn start_command(&self) -> String {
         let [config, log, pid_file] = [&self.layout.config, &self.log, &self.pid_file].map(shell_word);
         format!(
             "nohup {} --config {config} >>{log} 2>&1 & echo $! >{pid_file}",

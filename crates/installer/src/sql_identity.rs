@@ -3,14 +3,14 @@
 use std::time::SystemTime;
 
 use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
+use reeve_cli_core::Caller;
+use reeve_cli_core::context_file::Context;
+use reeve_cli_core::failure::Failure;
+use reeve_cli_core::files;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join, v1};
 use reeve_proto::paging;
 use zeroize::Zeroizing;
-
-use crate::context_file::Context;
-use crate::failure::Failure;
-use crate::files;
-use crate::session::Session;
 
 /// The name of the service in the registry.
 const NAME: &str = "admin-psql";
@@ -23,13 +23,13 @@ pub(crate) struct Identity {
 }
 
 /// Whether `id` is the principal id of the `admin-psql` service.
-pub(crate) fn has_id(id: &str) -> bool {
+pub fn has_id(id: &str) -> bool {
     id.split('/').skip(3).eq(["svc", NAME])
 }
 
 /// Creates a join token as `admin`, and exchanges the token for the identity. Returns `None` if an admin has revoked
 /// the identity or limited it to some tenants, because enrolling again would undo that restriction.
-pub(crate) async fn enroll(admin: &Session) -> Result<Option<Identity>, Failure> {
+pub(crate) async fn enroll(admin: &dyn Caller) -> Result<Option<Identity>, Failure> {
     let api = admin.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListPrincipalsRequest { page_size: 1_000, page_token, ..Default::default() };
@@ -52,7 +52,7 @@ pub(crate) async fn enroll(admin: &Session) -> Result<Option<Identity>, Failure>
     let token = api.access().create_join_token(admin.ask(order)).await?.into_inner().token;
     let token = JoinToken::parse(&token).context("reading the join token")?;
     let request = KeyRequest::generate().context("generating a key")?;
-    let identity = join::enroll(&admin.meant()?.nodes, &token, &request).await?.identity;
+    let identity = join::enroll(&admin.selected_context()?.nodes, &token, &request).await?.identity;
     Ok(Some(Identity {
         root_pem: identity.root_pem,
         chain_pem: identity.chain_pem,
@@ -75,16 +75,21 @@ impl Identity {
 /// alone.
 ///
 /// Expiry is common, because the certificate lasts one day and is renewed only when it is used, as by `reeve psql`.
-pub(super) async fn replace_if_expired(admin: &Session, context: &Context) -> Result<(), Failure> {
-    let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca)
-        .is_ok_and(|held| has_id(&held.spiffe().to_string()) && held.not_after() <= SystemTime::now());
-    if !is_due {
-        return Ok(());
-    }
-    let enrolled = enroll(admin).await;
-    let enrolled =
-        enrolled.map_err(|failure| failure.doing(format!("the expired identity {NAME} was not replaced")))?;
-    enrolled.map_or(Ok(()), |identity| identity.save(context))
+pub fn replace_if_expired<'a>(
+    admin: &'a dyn Caller,
+    context: &'a Context,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca)
+            .is_ok_and(|held| has_id(&held.spiffe().to_string()) && held.not_after() <= SystemTime::now());
+        if !is_due {
+            return Ok(());
+        }
+        let enrolled = enroll(admin).await;
+        let enrolled = enrolled
+            .map_err(|failure| failure.doing(format!("the expired identity {NAME} was not replaced")))?;
+        enrolled.map_or(Ok(()), |identity| identity.save(context))
+    })
 }
 
 #[cfg(test)]

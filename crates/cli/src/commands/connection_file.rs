@@ -1,34 +1,15 @@
 //! `reeve service-file` and `reeve pgbouncer-ini`: write connection files for programs that use no Reeve client.
-//!
-//! A connection file holds each tenant's address and login. With `--watch`, the command keeps the file up to date.
-//! `reeve pool` uses the same code to configure the PgBouncer that it runs.
-//!
-//! ```text
-//! watch ─► TenantCatalog ──────┐
-//! GetCredential ─► Passwords ──┴─► FileFormat ─► atomic write ─► --then ─► acknowledgement
-//! ```
-//! A tenant is "serving" if it is active and has a primary. Other tenants are left out of the file on purpose, so that
-//! connections to them fail.
 
-mod authorities;
-mod catalog;
-mod hba;
-mod passwords;
-pub(crate) mod pgbouncer_ini;
-mod reload_hook;
-mod service_file;
-pub(crate) mod writer;
-
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use reeve_client::v1;
 use reeve_pki::server_ca::Verify;
+use reeve_pool::connection_file::{ConnectionFile, Format, Options, User};
 
-use self::authorities::Trust;
 use crate::failure::Failure;
 use crate::session::{self, Session};
+use crate::signals::Signals;
 
 const SERVICE_HELP: &str = "Examples:
   reeve service-file pg_service.conf
@@ -80,8 +61,8 @@ pub struct PgbouncerIni {
     /// Let a user from auth_file connect to these tenants; 'NAME=*' allows all
     ///
     /// Without --user, each tenant is open to the user whose name is the tenant's slug.
-    #[arg(long = "user", value_name = "NAME=TENANTS", value_parser = hba::User::parse)]
-    users: Vec<hba::User>,
+    #[arg(long = "user", value_name = "NAME=TENANTS", value_parser = User::parse)]
+    users: Vec<User>,
     /// What your pgbouncer.ini verifies: `full` for verify-full, or `ca` for verify-ca
     ///
     /// The file lists only the tenants whose servers are verified in this way.
@@ -90,54 +71,50 @@ pub struct PgbouncerIni {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ConfigFileArgs {
+struct ConfigFileArgs {
     /// The file to write; the CA certificates are written beside it
-    pub file: PathBuf,
+    file: PathBuf,
     /// Only these tenants, by id or slug; by default all that the identity may see
     #[arg(long = "tenant", value_name = "TENANT")]
-    pub tenants: Vec<String>,
+    tenants: Vec<String>,
     /// The network that the addresses must be reachable from
     #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
-    pub network: String,
+    network: String,
     /// Keep the file up to date until Ctrl-C
     #[arg(long)]
-    pub watch: bool,
+    watch: bool,
     /// Shell command to run after each change to the file
     #[arg(long, requires = "watch", value_name = "COMMAND")]
-    pub then: Option<String>,
+    then: Option<String>,
     /// How long connections may keep using an old password after --then has succeeded
     ///
     /// After this time, the command reports to the registry that the old password is no longer in use.
     #[arg(long, requires = "watch", default_value = "60s", value_parser = session::duration, value_name = "TIME")]
-    pub drain: Duration,
+    drain: Duration,
 }
-
-/// A serving tenant, and its role's password.
-struct ServingTenant<'a> {
-    resolution: &'a v1::Resolution,
-    write: &'a v1::Endpoint,
-    password: &'a str,
-}
-
-/// How to render a file's header and each tenant's entry. Both functions take the path of the CA certificate.
-#[derive(Clone, Copy)]
-pub(crate) struct FileFormat {
-    pub head: fn(&Path) -> String,
-    entry: fn(&ServingTenant<'_>, &Path) -> Result<String, UnsupportedValue>,
-    /// Whether all of an existing file's content was written by this command.
-    is_ours: fn(&str) -> bool,
-}
-
-/// A value that the file's format cannot represent.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its {0} cannot be represented in this file format")]
-struct UnsupportedValue(&'static str);
 
 pub async fn service_file(file: ServiceFile, session: &Session) -> Result<(), Failure> {
-    writer::run(service_file::SHAPE, file.plan, None, Trust::PerEntry, session).await
+    write(Format::Service, file.plan, session).await
 }
 
 pub async fn pgbouncer_ini(file: PgbouncerIni, session: &Session) -> Result<(), Failure> {
     let verify = if file.server_verify == "ca" { Verify::Ca } else { Verify::Full };
-    writer::run(pgbouncer_ini::SHAPE, file.plan, Some(file.users), Trust::Shared(verify), session).await
+    write(Format::Pgbouncer { users: file.users, verify }, file.plan, session).await
+}
+
+async fn write(format: Format, args: ConfigFileArgs, session: &Session) -> Result<(), Failure> {
+    let ConfigFileArgs { file, tenants, network, watch, then, drain } = args;
+    let file = ConnectionFile::open(format, Options { file, tenants, network, watch, then, drain })?;
+    let (api, renewal) = session.lasting()?;
+    if !watch {
+        return file.write(api, session).await;
+    }
+    let mut signals = Signals::catch()?;
+    let renewal = tokio::spawn(renewal);
+    let ended = tokio::select! {
+        ended = file.write(api, session) => ended,
+        _ = signals.next() => Ok(()),
+    };
+    renewal.abort();
+    ended
 }

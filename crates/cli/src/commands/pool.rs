@@ -1,37 +1,21 @@
 //! `reeve pool`: runs PgBouncer, so that an application with any driver can reach its tenants at one fixed address.
-//!
-//! ```text
-//! writer ── the tenants' file, then Routes ──► supervisor ── RELOAD, PAUSE, RESUME, KILL ──► PgBouncer
-//!    ▲─────── Applied: which tenants still have old connections ──┘
-//! ```
-
-mod admin;
-mod process;
-mod relays;
-mod settings;
-mod supervisor;
 
 use std::env;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use reeve_pool::pgbouncer::{self, Options};
 use reeve_proto::review::{Consequence, Kind};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::process::Installation;
-pub(crate) use self::relays::Relays;
-pub(crate) use self::supervisor::Link;
-use self::supervisor::Supervisor;
 use crate::commands::cluster::enroll;
-use crate::commands::connection_file::writer::{self, ConfigWriter};
-use crate::commands::connection_file::{ConfigFileArgs, pgbouncer_ini};
 use crate::failure::Failure;
 use crate::files;
 use crate::session::Session;
+use crate::signals::Signals;
 
 const HELP: &str = "Examples:
   reeve pool --password-file pool.password
@@ -71,7 +55,7 @@ pub struct Pool {
     #[arg(long, value_enum, default_value = "session")]
     mode: Mode,
     /// A setting for pgbouncer.ini; may be repeated
-    #[arg(long = "set", value_parser = settings::parse, value_name = "NAME=VALUE")]
+    #[arg(long = "set", value_parser = pgbouncer::parse_setting, value_name = "NAME=VALUE")]
     settings: Vec<(String, String)>,
     /// The pgbouncer program [default: the one on PATH or in /usr/sbin]
     #[arg(long, value_name = "FILE")]
@@ -88,40 +72,33 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     restart_without_libpq_variables()?;
     session.check_consequences(plain_text(args.listen, &args.settings).as_slice(), false)?;
     let password = password(&args)?;
-    let installation = Installation::prepare(&args, &password)?;
+    let options = Options {
+        listen: args.listen,
+        user: args.user,
+        tenants: args.tenants,
+        network: args.network,
+        mode: match args.mode {
+            Mode::Transaction => pgbouncer::Mode::Transaction,
+            Mode::Session => pgbouncer::Mode::Session,
+        },
+        settings: args.settings,
+        pgbouncer: args.pgbouncer,
+    };
+    let pool = pgbouncer::Pool::prepare(options, &password)?;
     // Ignore SIGHUP. Operators may send it to make PgBouncer reload, but the pool already reloads PgBouncer when
     // needed.
     let _ignored = signal(SignalKind::hangup());
-    let interrupted = writer::interruption()?;
-    tokio::pin!(interrupted);
+    let mut signals = Signals::catch()?;
     let from_environment = tokio::select! {
         found = enroll::service_from_environment(session) => found?,
-        () = &mut interrupted => return Ok(()),
+        _ = signals.next() => return Ok(()),
     };
     let session = from_environment.as_ref().unwrap_or(session);
-    let file = installation.write_empty_tenants_file(&session.endpoints()?.1.roots_pem())?;
-    let plan = ConfigFileArgs {
-        file,
-        tenants: args.tenants.iter().map(|name| name.to_lowercase()).collect(),
-        network: args.network.clone(),
-        watch: true,
-        then: None,
-        drain: Duration::ZERO,
-    };
+    let roots_pem = session.endpoints()?.1.roots_pem();
     let (api, renewal) = session.lasting()?;
-    let (mut supervisor, link) = Supervisor::new(&installation, session, installation.greeting(&args));
-    let instance = writer::instance(&format!("{}.pool", host_name()), &args.listen.to_string());
-    let relays = Relays::new(installation.folder().to_owned());
-    let mut writer =
-        ConfigWriter::new(pgbouncer_ini::SHAPE, plan, instance, api, session).for_pool(link, relays);
     let renewal = tokio::spawn(renewal);
-    let ended = tokio::select! {
-        ended = writer.watch() => ended,
-        failure = supervisor.run() => Err(failure),
-        () = interrupted => Ok(()),
-    };
-    supervisor.stop().await;
-    writer.release_passwords().await;
+    let stop = Box::pin(async move { drop(signals.next().await) });
+    let ended = pool.run(&roots_pem, api, session, stop).await;
     renewal.abort();
     ended
 }
@@ -151,12 +128,6 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
     };
     Err(Failure::error("the pool did not start", error.to_string())
         .fix("unset the variables that begin with PG"))
-}
-
-/// The host name, shortened to the characters and length that the registry accepts in an instance name.
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect()
 }
 
 fn password(args: &Pool) -> Result<String, Failure> {

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::Target;
 use crate::args::claim;
-use crate::context_file::{self, Contexts};
+use crate::context_file::{self, Contexts, sql_context};
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::shell_word;
@@ -31,12 +31,6 @@ pub(crate) struct Login {
     pub verify: Verify,
 }
 
-/// The name of the companion context that holds a service identity. If that context exists, `reeve psql` and
-/// `reeve url` read passwords with it instead of with `context`.
-pub fn sql_context(context: &str) -> String {
-    format!("{context}-sql")
-}
-
 /// What a password is fetched for.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
@@ -49,7 +43,7 @@ pub(crate) enum Purpose {
 pub(crate) async fn fetch(session: &Session, target: &Target, purpose: Purpose) -> Result<Login, Failure> {
     let sql = sql_session(session);
     if let Some(sql) = &sql {
-        super::sql_identity::replace_if_expired(session, &sql.meant()?).await?;
+        reeve_installer::sql_identity::replace_if_expired(session, &sql.meant()?).await?;
     }
     let login = fetch_as(session, sql.as_ref(), target, purpose).await?;
     // Certificates are normally renewed after a command ends, but psql will replace this process before then. So
@@ -126,7 +120,7 @@ async fn read(session: &Session, target: &Target, purpose: Purpose) -> Result<Lo
         let fix = format!("`reeve tenant status {}` says why", resolution.slug);
         return Err(Failure::new(Exit::Conflict, what, "it is not serving").fix(fix));
     };
-    let servers = super::servers::primary_first(primary, &resolution).into_iter();
+    let servers = reeve_cli_core::servers::primary_first(primary, &resolution).into_iter();
     let ca_file = store_ca(&resolution.server_ca_pem)?;
     let credential = read_credential(session, &resolution.tenant_id, purpose).await?;
     Ok(Login {

@@ -2,8 +2,6 @@
 
 pub(crate) mod login;
 pub(crate) mod personal;
-pub(crate) mod servers;
-pub(crate) mod sql_identity;
 
 use clap::Args;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use reeve_cli_core::servers::primary_first;
 use reeve_client::v1;
 use reeve_convert::time;
 use reeve_pki::server_ca::Verify;
@@ -10,7 +11,6 @@ use tonic::Request;
 use zeroize::Zeroizing;
 
 use super::login::{Login, store_ca};
-use super::servers::primary_first;
 use crate::failure::Failure;
 use crate::session::Session;
 

@@ -1,17 +1,9 @@
-//! Escapes the characters that could move a terminal's cursor or reorder its text, or that a shell would read.
+//! Escapes the characters that could move a terminal's cursor or reorder its text.
 //!
 //! Names and messages may come from a tenant's database or from another user. `Page` and `Session` escape all text that
 //! they print, but they keep line breaks. A view calls `printable` only for a value that must stay on one line.
 
-use std::ffi::OsStr;
 use std::fmt::Write;
-
-/// Quotes a name or a path for a command that the user will paste into a shell.
-pub fn shell_word(text: impl AsRef<OsStr>) -> String {
-    let text = text.as_ref().to_string_lossy();
-    // Quoting fails only for a zero byte, which no path or argument contains.
-    shlex::try_quote(&text).map_or_else(|_| text.to_string(), |quoted| quoted.into_owned())
-}
 
 /// Escapes `text`, including its line breaks and tabs, so that it stays on one line.
 pub fn printable(text: &str) -> String {

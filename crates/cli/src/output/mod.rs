@@ -17,9 +17,10 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 
-pub use escape::{printable, printable_lines, printable_with_colours, shell_word};
+pub use escape::{printable, printable_lines, printable_with_colours};
 pub use humanize::{aged_bytes, ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
+pub use reeve_cli_core::shell_word;
 
 /// Converts a result to a JSON value. JSON text, YAML and shell variables are all written from that value. The code
 /// for each format is therefore compiled only once, instead of once for each result type.

@@ -1,5 +1,6 @@
 //! State of one run of the program: global options, the registry connection and the output streams.
 
+mod caller;
 mod people;
 mod renewal;
 mod review;

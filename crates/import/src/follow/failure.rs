@@ -1,10 +1,10 @@
 //! Converts each error of `tenant import --follow` into a message and an exit code.
 
+use reeve_cli_core::failure::{Exit, Failure};
 use reeve_database::online::slot;
-use reeve_import::follow::{FollowError, UrlError};
+use reeve_domain::text::bytes;
 
-use crate::failure::{Exit, Failure};
-use crate::output::bytes;
+use super::{FollowError, UrlError};
 
 impl From<UrlError> for Failure {
     fn from(error: UrlError) -> Failure {

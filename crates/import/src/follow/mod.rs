@@ -19,6 +19,7 @@ mod closure;
 mod copy;
 mod ending;
 mod error;
+mod failure;
 mod former;
 mod history;
 mod needs;

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::{Exit, Failure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::{self, ErrorReason};
 use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
-
-use crate::failure::{Exit, Failure};
-use crate::session::Session;
 
 /// The maximum number of concurrent requests.
 const AT_ONCE: usize = 16;
@@ -63,7 +62,7 @@ impl Passwords {
     pub async fn fetch(
         &mut self,
         api: &Api,
-        session: &Session,
+        caller: &dyn Caller,
         serving: &[&v1::Resolution],
     ) -> Result<(), Failure> {
         self.held.retain(|tenant, _| serving.iter().any(|of| of.tenant_id == *tenant));
@@ -72,7 +71,7 @@ impl Passwords {
         for of in serving {
             match self.held.get_mut(&of.tenant_id) {
                 Some(held) if held.fits(of) => held.of = (*of).clone(),
-                _ => asking.push(ask(api, session, &self.instance, of)),
+                _ => asking.push(ask(api, caller, &self.instance, of)),
             }
         }
         let mut answers = stream::iter(asking).buffer_unordered(AT_ONCE);
@@ -121,14 +120,14 @@ impl Passwords {
     ///
     /// Errors are ignored. Without the acknowledgement, the next password rotation just waits until its grace period
     /// expires.
-    pub async fn release(&self, api: &Api, session: &Session) {
+    pub async fn release(&self, api: &Api, caller: &dyn Caller) {
         let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
             let request = v1::AcknowledgeCredentialRequest {
                 tenant_id: tenant.clone(),
                 version: version + 1,
                 instance: self.instance.clone(),
             };
-            api.resolver().acknowledge_credential(session.ask(request)).await
+            api.resolver().acknowledge_credential(caller.ask(request)).await
         });
         let mut answers = calls.buffer_unordered(AT_ONCE);
         while let Ok(Some(_)) = timeout(RELEASE_SILENCE_MAX, answers.next()).await {}
@@ -136,7 +135,7 @@ impl Passwords {
 
     /// Acknowledges each written version whose `drained` time has passed. This reports to the registry that the older
     /// versions are no longer in use.
-    pub async fn acknowledge(&mut self, api: &Api, session: &Session, now: Instant) -> Result<(), Failure> {
+    pub async fn acknowledge(&mut self, api: &Api, caller: &dyn Caller, now: Instant) -> Result<(), Failure> {
         let is_due = |written: &WrittenVersion| {
             !written.is_acknowledged && written.drained.is_some_and(|at| at <= now)
         };
@@ -146,7 +145,7 @@ impl Passwords {
                 version: written.version,
                 instance: self.instance.clone(),
             };
-            match api.resolver().acknowledge_credential(session.ask(request)).await {
+            match api.resolver().acknowledge_credential(caller.ask(request)).await {
                 Err(status) if Failure::from(status.clone()).exit == Exit::Unavailable => {
                     return Err(status.into());
                 }
@@ -168,7 +167,7 @@ impl CachedPassword {
 /// has changed.
 async fn ask(
     api: &Api,
-    session: &Session,
+    caller: &dyn Caller,
     instance: &str,
     of: &v1::Resolution,
 ) -> Result<Option<(String, CachedPassword)>, Failure> {
@@ -178,7 +177,7 @@ async fn ask(
         slot: String::new(),
         instance: instance.to_owned(),
     };
-    match api.resolver().get_credential(session.ask(request)).await {
+    match api.resolver().get_credential(caller.ask(request)).await {
         Ok(answer) => {
             let given = answer.into_inner();
             let is_it = given.version == of.credential_version && given.role == of.role;

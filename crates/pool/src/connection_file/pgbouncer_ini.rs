@@ -17,7 +17,7 @@ const REFUSE_STANDBY: &str = "SET LOCAL ROLE NONE; \
     SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) WHERE pg_catalog.pg_is_in_recovery()";
 
 /// The format of a `[databases]` section.
-pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
+pub(crate) const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
 /// Renders the file's header. The TLS and authentication settings appear only as comments, for the operator to copy
 /// into `pgbouncer.ini`. Setting them here would need a second `[pgbouncer]` section, and a second section would reset

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use reeve_cli_core::servers::{CONNECT_TIMEOUT_S, primary_first};
 use reeve_pki::server_ca::Verify;
 
 use super::{FileFormat, ServingTenant, UnsupportedValue};
-use crate::connect::servers::{CONNECT_TIMEOUT_S, primary_first};
 
 /// The longest line that libpq reads, excluding the line ending.
 const LINE_BYTES_MAX: usize = 1_021;
@@ -15,7 +15,7 @@ const MULTI_HOST: [(&str, &str); 2] =
     [("target_session_attrs", "read-write"), ("connect_timeout", CONNECT_TIMEOUT_S)];
 
 /// The format of `pg_service.conf`.
-pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
+pub(super) const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
 fn head(_: &Path) -> String {
     "# Written by `reeve service-file`, and written anew when anything changes.\n".to_owned()
@@ -69,7 +69,7 @@ fn entry(one: &ServingTenant<'_>, ca: &Path) -> Result<String, UnsupportedValue>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::connection_file::pgbouncer_ini;
+    use crate::connection_file::pgbouncer_ini;
     use reeve_client::v1;
 
     fn written(

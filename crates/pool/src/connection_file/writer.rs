@@ -6,6 +6,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::{Exit, Failure};
+use reeve_cli_core::files;
 use reeve_client::v1::watch_response::Event;
 use reeve_client::{
     grpc::{AnsweredBy, Api},
@@ -13,7 +17,6 @@ use reeve_client::{
 };
 use reeve_pki::server_ca::Verify;
 use sha2::{Digest, Sha256};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Streaming};
 
@@ -21,11 +24,8 @@ use super::authorities::Trust;
 use super::catalog::{EventOutcome, TenantCatalog};
 use super::passwords::Passwords;
 use super::reload_hook::ReloadHook;
-use super::{ConfigFileArgs, FileFormat, ServingTenant, hba};
-use crate::commands::pool;
-use crate::failure::{Exit, Failure};
-use crate::files;
-use crate::session::Session;
+use super::{FileFormat, Format, Options, ServingTenant, hba, pgbouncer_ini, service_file};
+use crate::pgbouncer::{Link, Relays};
 
 /// The writer closes its watch stream if the registry sends nothing for this long. The registry normally sends a
 /// bookmark every second.
@@ -46,21 +46,59 @@ const LISTS_MAX: u32 = 10;
 /// How long the first write waits for a tenant that is switching to another group.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A connection file that this process may write.
+pub struct ConnectionFile {
+    shape: FileFormat,
+    plan: Options,
+    users: Option<Vec<hba::User>>,
+    trust: Trust,
+    /// Held while the file is kept up to date.
+    lock: Option<File>,
+}
+
+impl ConnectionFile {
+    /// Fails if the file has content that Reeve did not write. With `watch`, also fails if another process keeps the
+    /// file up to date.
+    pub fn open(format: Format, mut plan: Options) -> Result<ConnectionFile, Failure> {
+        let (shape, users, trust) = match format {
+            Format::Service => (service_file::SHAPE, None, Trust::PerEntry),
+            Format::Pgbouncer { users, verify } => (pgbouncer_ini::SHAPE, Some(users), Trust::Shared(verify)),
+        };
+        let file = std::path::absolute(&plan.file);
+        plan.file = file.map_err(|error| cannot_write(&plan.file, &error))?;
+        refuse_foreign(shape, &plan.file, users.is_some())?;
+        let lock = plan.watch.then(|| lock(&plan.file)).transpose()?;
+        Ok(ConnectionFile { shape, plan, users, trust, lock })
+    }
+
+    /// Writes the file. With `watch`, keeps it up to date until a permanent error, or until the future is dropped.
+    pub fn write(self, api: Api, caller: &dyn Caller) -> LocalBoxFuture<'_, Result<(), Failure>> {
+        let ConnectionFile { shape, plan, users, trust, lock } = self;
+        let instance = instance("file", &plan.file.to_string_lossy());
+        let mut writer = ConfigWriter::new(shape, plan, instance, api, caller);
+        (writer.users, writer.trust) = (users, trust);
+        Box::pin(async move {
+            let _held = lock;
+            if writer.plan.watch { writer.watch().await } else { writer.once().await }
+        })
+    }
+}
+
 /// Writes one connection file, and tracks its content.
 pub(crate) struct ConfigWriter<'a> {
     shape: FileFormat,
-    plan: ConfigFileArgs,
+    plan: Options,
     /// The values of `--user`. Set only for `pgbouncer-ini`, which also writes HBA rules.
     users: Option<Vec<hba::User>>,
-    session: &'a Session,
+    caller: &'a dyn Caller,
     api: Api,
     roll: TenantCatalog,
     passwords: Passwords,
     then: ReloadHook,
     /// Set if `reeve pool` reads the file.
-    pool: Option<pool::Link>,
+    pool: Option<Link>,
     /// Set if `reeve pool` reads the file.
-    relays: Option<pool::Relays>,
+    relays: Option<Relays>,
     trust: Trust,
     ca: PathBuf,
     text: Option<String>,
@@ -70,60 +108,18 @@ pub(crate) struct ConfigWriter<'a> {
     started: Instant,
 }
 
-pub(crate) async fn run(
-    shape: FileFormat,
-    mut plan: ConfigFileArgs,
-    users: Option<Vec<hba::User>>,
-    trust: Trust,
-    session: &Session,
-) -> Result<(), Failure> {
-    let file = std::path::absolute(&plan.file);
-    plan.file = file.map_err(|error| cannot_write(&plan.file, &error))?;
-    refuse_foreign(shape, &plan.file, users.is_some())?;
-    let _only = plan.watch.then(|| lock(&plan.file)).transpose()?;
-    let (api, fresh) = session.lasting()?;
-    let instance = instance("file", &plan.file.to_string_lossy());
-    let mut writer = ConfigWriter::new(shape, plan, instance, api, session);
-    (writer.users, writer.trust) = (users, trust);
-    if !writer.plan.watch {
-        return writer.once().await;
-    }
-    let interrupted = interruption()?;
-    let fresh = tokio::spawn(fresh);
-    let ended = tokio::select! {
-        ended = writer.watch() => ended,
-        () = interrupted => Ok(()),
-    };
-    fresh.abort();
-    ended
-}
-
-/// Completes at Ctrl-C or SIGTERM.
-pub(crate) fn interruption() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| Failure::error("could not install a signal handler", error.to_string()))
-    };
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
 impl<'a> ConfigWriter<'a> {
     pub fn new(
         shape: FileFormat,
-        plan: ConfigFileArgs,
+        plan: Options,
         instance: String,
         api: Api,
-        session: &'a Session,
+        caller: &'a dyn Caller,
     ) -> ConfigWriter<'a> {
         ConfigWriter {
             shape,
             users: None,
-            session,
+            caller,
             api,
             roll: TenantCatalog::default(),
             passwords: Passwords::of(instance),
@@ -140,14 +136,14 @@ impl<'a> ConfigWriter<'a> {
         }
     }
 
-    pub fn for_pool(mut self, link: pool::Link, relays: pool::Relays) -> ConfigWriter<'a> {
+    pub fn for_pool(mut self, link: Link, relays: Relays) -> ConfigWriter<'a> {
         (self.pool, self.relays, self.trust) = (Some(link), Some(relays), Trust::Relayed);
         self
     }
 
     /// Reports to the registry that the file is no longer used, so that password rotations do not wait for this writer.
     pub async fn release_passwords(&self) {
-        self.passwords.release(&self.api, self.session).await;
+        self.passwords.release(&self.api, self.caller).await;
     }
 
     /// Lists the tenants, and writes the file once.
@@ -213,7 +209,7 @@ impl<'a> ConfigWriter<'a> {
                     return Err(failure);
                 }
                 let message = format!("{failure}\n  the file is unchanged; retrying");
-                self.session.complain(&message);
+                self.caller.warn(&message);
             }
             sleep(PAUSE).await;
         }
@@ -282,7 +278,7 @@ impl<'a> ConfigWriter<'a> {
     fn leave(&self, node: Option<AnsweredBy>, why: &str) {
         if let Some(node) = node {
             let addr = self.api.channel().addr(node);
-            self.session.say(&format!("switching away from node {addr}: {why}"));
+            self.caller.info(&format!("switching away from node {addr}: {why}"));
             self.api.channel().blame(node);
         }
     }
@@ -302,13 +298,13 @@ impl<'a> ConfigWriter<'a> {
             // passwords may be slow.
             pool.hold(&serving);
         }
-        if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
+        if let Err(failure) = self.passwords.fetch(&self.api, self.caller, &serving).await {
             if failure.exit == Exit::Auth {
                 let fix = "use a service identity: run `reeve cluster enroll` with a token of --role service";
                 return Err(failure.fix(fix));
             }
             self.retry = Some(Instant::now() + failure.pause.unwrap_or(RETRY));
-            self.session.complain(&failure.to_string());
+            self.caller.warn(&failure.to_string());
         }
         let fitting: Vec<_> = serving.iter().filter_map(|of| self.passwords.fitting(of)).collect();
         if fitting.len() < serving.len() {
@@ -342,7 +338,7 @@ impl<'a> ConfigWriter<'a> {
                 Ok(())
             });
             if let Err(why) = added {
-                self.session.complain(&format!("{} is left out: {why}", tenant.slug));
+                self.caller.warn(&format!("{} is left out: {why}", tenant.slug));
             }
         }
         let listed: Vec<&v1::Resolution> = routed.iter().collect();
@@ -351,9 +347,8 @@ impl<'a> ConfigWriter<'a> {
             .any(|(path, cas)| fs::read(path).is_ok_and(|pem| pem != joined(cas).as_bytes()));
         if self.text.is_none() {
             for name in self.roll.missing(&self.plan.tenants) {
-                self.session.complain(&format!(
-                    "warning: there is no tenant {name}, or this identity may not see it"
-                ));
+                self.caller
+                    .warn(&format!("warning: there is no tenant {name}, or this identity may not see it"));
             }
         }
         let has_changed = self.text.as_ref() != Some(&text) || has_new_roots;
@@ -370,7 +365,7 @@ impl<'a> ConfigWriter<'a> {
             let tenants = listed.len();
             let noun = if tenants == 1 { "tenant" } else { "tenants" };
             let message = format!("wrote {}: {tenants} {noun}", self.plan.file.display());
-            self.session.say(&message);
+            self.caller.info(&message);
         }
         if let Some(pool) = &self.pool {
             pool.publish(&listed, has_changed);
@@ -393,7 +388,7 @@ impl<'a> ConfigWriter<'a> {
                 .map_err(|error| cannot_write(path, &error))?;
             put(path, &text)?;
             if cas.len() > 1 && matches!(self.trust, Trust::Shared(_)) {
-                self.session.complain(
+                self.caller.warn(
                     "warning: these tenants' servers have different CAs, and PgBouncer accepts each CA for every \
                      server; use `reeve pool`, or one PgBouncer for each CA",
                 );
@@ -408,13 +403,13 @@ impl<'a> ConfigWriter<'a> {
             let message = format!(
                 "--then failed: {why}\n  retrying; new passwords are not acknowledged until it succeeds"
             );
-            self.session.complain(&message);
+            self.caller.warn(&message);
         }
         if self.then.is_settled() {
             let is_current = |slug: &str| self.pool.as_ref().is_none_or(|pool| pool.is_current(slug));
             self.passwords.settled(Instant::now() + self.plan.drain, is_current);
         }
-        self.passwords.acknowledge(&self.api, self.session, Instant::now()).await
+        self.passwords.acknowledge(&self.api, self.caller, Instant::now()).await
     }
 }
 

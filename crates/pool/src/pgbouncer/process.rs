@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use reeve_cli_core::failure::{Exit, Failure};
+use reeve_cli_core::files;
 use rustix::process::{Pid, Resource, Rlimit, Signal, geteuid, getrlimit, kill_process, setrlimit};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::settings::{self, ROOTS_FILE, TENANTS_FILE, USERS_FILE, Version};
-use super::{Mode, Pool};
-use crate::commands::connection_file::pgbouncer_ini;
-use crate::failure::{Exit, Failure};
-use crate::files;
+use super::{Mode, Options};
+use crate::connection_file::pgbouncer_ini;
 
 const VERSION_MIN: Version = (1, 18);
 const INI_FILE: &str = "pgbouncer.ini";
@@ -52,19 +52,19 @@ pub(super) struct Process {
 }
 
 impl Installation {
-    pub fn prepare(args: &Pool, password: &str) -> Result<Installation, Failure> {
+    pub fn prepare(options: &Options, password: &str) -> Result<Installation, Failure> {
         let admin_password = uuid::Uuid::new_v4().simple().to_string();
-        let users = settings::users(&args.user, password, &admin_password)?;
-        let (program, version) = find(args.pgbouncer.as_deref())?;
-        TcpListener::bind(args.listen).map_err(|error| {
-            Failure::new(Exit::Conflict, format!("cannot listen on {}", args.listen), error.to_string())
+        let users = settings::users(&options.user, password, &admin_password)?;
+        let (program, version) = find(options.pgbouncer.as_deref())?;
+        TcpListener::bind(options.listen).map_err(|error| {
+            Failure::new(Exit::Conflict, format!("cannot listen on {}", options.listen), error.to_string())
                 .fix("choose another address with --listen")
         })?;
         let folder = tempfile::Builder::new().prefix("reeve-pool-").tempdir().map_err(not_written)?;
         // PgBouncer's account can read its own files in this folder, but cannot replace them.
         fs::set_permissions(&folder, Permissions::from_mode(0o711)).map_err(not_written)?;
         let installation = Installation {
-            listen: args.listen,
+            listen: options.listen,
             admin_password,
             program,
             version,
@@ -72,7 +72,7 @@ impl Installation {
             folder,
         };
         installation.write(USERS_FILE, &users)?;
-        installation.write(INI_FILE, &settings::ini(args, version, installation.folder.path()))?;
+        installation.write(INI_FILE, &settings::ini(options, version, installation.folder.path()))?;
         Ok(installation)
     }
 
@@ -88,13 +88,13 @@ impl Installation {
     }
 
     /// The message that explains how to connect.
-    pub fn greeting(&self, args: &Pool) -> String {
+    pub fn greeting(&self, options: &Options) -> String {
         let (listen, (major, minor)) = (self.listen, self.version);
-        let mut text = format!("listening as user {} at postgresql://{listen}/TENANT", args.user);
-        if args.mode == Mode::Transaction {
+        let mut text = format!("listening as user {} at postgresql://{listen}/TENANT", options.user);
+        if options.mode == Mode::Transaction {
             text += "\nwarning: in this mode, set the isolation level and other settings in each transaction, not on the connection";
         }
-        if !settings::supports_prepared_statements(args.mode, self.version) {
+        if !settings::supports_prepared_statements(options.mode, self.version) {
             text += &format!(
                 "\nPgBouncer {major}.{minor} forgets prepared statements after each transaction. Turn them off \
                  (JDBC: prepareThreshold=0), install 1.21 or later, or use --mode session"

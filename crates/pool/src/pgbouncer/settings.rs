@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Mode, Pool, admin};
-use crate::failure::Failure;
+use reeve_cli_core::failure::Failure;
+
+use super::{Mode, Options, admin};
 
 pub(super) const TENANTS_FILE: &str = "tenants.ini";
 /// The CA certificates of the cluster's own servers. `ConfigWriter` writes this file.
@@ -45,7 +46,7 @@ const RESERVED: &[&str] = &[
 ];
 
 /// Parses the value of one `--set` flag.
-pub(super) fn parse(text: &str) -> Result<(String, String), String> {
+pub fn parse(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     let name = name.trim().to_lowercase();
     if name.is_empty()
@@ -66,23 +67,23 @@ pub(super) fn supports_prepared_statements(mode: Mode, version: Version) -> bool
     mode == Mode::Session || version >= PREPARED_STATEMENTS_SINCE
 }
 
-pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
+pub(super) fn ini(options: &Options, version: Version, folder: &Path) -> String {
     let path = |name: &str| folder.join(name).display().to_string();
     let mut all: BTreeMap<&str, String> =
         DEFAULTS.iter().map(|&(name, value)| (name, value.into())).collect();
-    if !supports_prepared_statements(args.mode, version) {
+    if !supports_prepared_statements(options.mode, version) {
         // Reset the server connection after each transaction.
         // Otherwise a client could run another client's prepared statement of the same name.
         all.insert("server_reset_query_always", "1".into());
-    } else if args.mode == Mode::Transaction {
+    } else if options.mode == Mode::Transaction {
         all.insert("max_prepared_statements", "200".into());
     }
-    all.extend(args.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
+    all.extend(options.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
     // JDBC sends the startup parameter `extra_float_digits`. PgBouncer can safely ignore it, because PostgreSQL 12
     // and later print floats exactly by default.
     let ignored = all.entry("ignore_startup_parameters").or_default();
     *ignored = format!("extra_float_digits,{ignored}").trim_end_matches(',').to_owned();
-    let (mode, size) = match args.mode {
+    let (mode, size) = match options.mode {
         Mode::Transaction => ("transaction", "8"),
         // The pool size is high, because the application's own pool already limits the number of connections.
         Mode::Session => ("session", "100"),
@@ -92,8 +93,8 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
         ("admin_users", admin::USER.into()),
         ("auth_file", path(USERS_FILE)),
         ("auth_type", "scram-sha-256".into()),
-        ("listen_addr", args.listen.ip().to_string()),
-        ("listen_port", args.listen.port().to_string()),
+        ("listen_addr", options.listen.ip().to_string()),
+        ("listen_port", options.listen.port().to_string()),
         ("pool_mode", mode.into()),
         ("server_tls_ca_file", path(ROOTS_FILE)),
         ("server_tls_sslmode", "verify-full".into()),

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::Failure;
 use reeve_client::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::admin::{Console, Target};
 use super::process::{Installation, Process};
-use crate::failure::Failure;
-use crate::session::Session;
 
 /// The interval between checks while a tenant's primary is changing.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
@@ -128,7 +128,7 @@ pub(super) struct Supervisor<'a> {
 
 /// Applies the routes to the running PgBouncer. The same `Follower` is used again after PgBouncer restarts.
 struct Follower<'a> {
-    session: &'a Session,
+    caller: &'a dyn Caller,
     /// The message to print when a new PgBouncer process is ready.
     greeting: String,
     has_worked: bool,
@@ -143,13 +143,13 @@ struct Follower<'a> {
 impl<'a> Supervisor<'a> {
     pub fn new(
         installation: &'a Installation,
-        session: &'a Session,
+        caller: &'a dyn Caller,
         greeting: String,
     ) -> (Supervisor<'a>, Link) {
         let (routes, applied) = (watch::Sender::default(), watch::Sender::default());
         let link = Link { routes, applied: applied.subscribe() };
         let follower = Follower {
-            session,
+            caller,
             greeting,
             has_worked: false,
             console: Console::new(installation.listen, &installation.admin_password),
@@ -184,7 +184,7 @@ impl<'a> Supervisor<'a> {
             if !std::mem::take(&mut self.follower.has_worked) {
                 return Failure::error("PgBouncer did not start", why).fix("see its messages above");
             }
-            self.follower.session.complain(&format!("restarting PgBouncer: {why}"));
+            self.follower.caller.warn(&format!("restarting PgBouncer: {why}"));
             sleep(RESTART_PAUSE).await;
         }
     }
@@ -206,7 +206,7 @@ impl Follower<'_> {
                 Ok(period) => {
                     failing_since = None;
                     if !std::mem::replace(&mut self.has_worked, true) {
-                        self.session.say(&self.greeting);
+                        self.caller.info(&self.greeting);
                     }
                     period
                 }
@@ -278,7 +278,7 @@ impl Follower<'_> {
         for slug in self.loaded.targets.keys() {
             let mut is_paused = databases[slug].is_paused;
             if self.moved.get(slug).is_some_and(|at| at.elapsed() > FORMER_PRIMARY_TIMEOUT) {
-                self.session.say(&format!("{slug} still uses its former primary; closing its connections"));
+                self.caller.info(&format!("{slug} still uses its former primary; closing its connections"));
                 self.console.command("KILL", slug).await?;
                 is_paused = true;
             }

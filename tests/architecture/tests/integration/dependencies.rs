@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 34] = [
+const CRATES: [(&str, &str); 37] = [
     ("crates/types", ""),
     ("crates/domain", "types"),
     ("crates/codec", "domain"),
@@ -29,13 +29,17 @@ const CRATES: [(&str, &str); 34] = [
     ("crates/database", "domain pki storage proto convert schema"),
     ("crates/host", "domain pki storage proto convert client database"),
     ("crates/agent", "domain keys pki storage proto convert config client schema database host"),
-    ("crates/import", "domain pki client schema database"),
+    ("crates/cli-core", "domain storage proto client"),
+    ("crates/import", "domain pki client schema database cli-core"),
+    ("crates/installer", "domain pki storage proto client bootstrap local cli-core"),
+    ("crates/pool", "domain pki client cli-core"),
     ("crates/restore", "storage"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto convert client bootstrap"),
     (
         "crates/cli",
-        "domain keys pki storage proto convert audit client schema database import restore bootstrap load local",
+        "domain keys pki storage proto convert audit client schema database import restore bootstrap load local \
+         cli-core installer pool",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     ("crates/bench", "domain pki client load local consensus registry"),
@@ -78,6 +82,16 @@ fn dependencies_point_one_way() {
         let dependencies = linked(&manifest(folder));
         let found = forbidden(&dependencies, allowed);
         assert!(found.is_empty(), "{folder} must not depend on {found:?}");
+    }
+}
+
+#[test]
+fn the_clis_libraries_neither_parse_arguments_nor_draw() {
+    for folder in ["crates/cli-core", "crates/import", "crates/installer", "crates/pool"] {
+        let dependencies = linked(&manifest(folder));
+        for library in ["clap", "comfy-table", "indicatif"] {
+            assert!(!dependencies.contains(library), "{library} in {folder}");
+        }
     }
 }
 

@@ -88,7 +88,7 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
     if time.is_some_and(|time| time.to_wire().seconds > jiff::Timestamp::now().as_second()) {
         return Err(Failure::usage(NOT_RESTORED, "--time is in the future"));
     }
-    let target = Target::create(out, &args.run_as)?;
+    let target = Target::create(out, &args.run_as).map_err(not_restored)?;
     let restored = tokio::select! {
         restored = restore(&target, &args, &config, session) => restored,
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, NOT_RESTORED, "interrupted")),
@@ -197,7 +197,7 @@ async fn restore(
             session.say("the server's clock has jumped; restoring again, to a later position")
         }
     };
-    let server = target.restore(request, &report).await?;
+    let server = target.restore(request, &report).await.map_err(not_restored)?;
     for warning in &server.warnings {
         session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
     }
@@ -214,34 +214,34 @@ async fn restore(
     })
 }
 
-impl From<reeve_restore::Error> for Failure {
-    fn from(error: reeve_restore::Error) -> Failure {
-        use reeve_restore::Error;
-        let message = error.to_string();
-        match error {
-            Error::UnfitPath { bytes_max } => {
-                let why = format!(
-                    "PostgreSQL creates its socket in the --out folder, so that folder's path must have at most {bytes_max} bytes, and no comma or double quote"
-                );
-                Failure::usage(NOT_RESTORED, why)
-            }
-            Error::NotCreated { source, .. } => {
-                Failure::usage(message, source.to_string()).fix("name a new folder inside one that exists")
-            }
-            Error::UnfitUser(_) => Failure::usage(NOT_RESTORED, message).fix("name an unprivileged user with --run-as"),
-            Error::NoPgbackrest(_) => failed(message).fix("install the package pgbackrest"),
-            Error::NoPostgres(_) => Failure::usage(NOT_RESTORED, message)
-                .fix("install that version, or give the folder with its programs in --bin-dir"),
-            Error::Unreadable => failed(message)
-                .fix("give the root.key of the cluster that wrote the archive, and do not rename the archive's folder"),
-            Error::NoBaseBackup(_) => failed(message).fix("check that PostgreSQL's user can read the store"),
-            Error::Damaged(_) => failed(message)
-                .fix("no older base backup is intact; if the store has a copy, give the copy's URL instead"),
-            Error::TimeNotReached => failed(message).fix(
-                "choose an earlier time, or leave out --time to see how far the archive can be replayed",
-            ),
-            Error::Failed(_) => failed(message),
+fn not_restored(error: reeve_restore::Error) -> Failure {
+    use reeve_restore::Error;
+    let message = error.to_string();
+    match error {
+        Error::UnfitPath { bytes_max } => {
+            let why = format!(
+                "PostgreSQL creates its socket in the --out folder, so that folder's path must have at most {bytes_max} bytes, and no comma or double quote"
+            );
+            Failure::usage(NOT_RESTORED, why)
         }
+        Error::NotCreated { source, .. } => {
+            Failure::usage(message, source.to_string()).fix("name a new folder inside one that exists")
+        }
+        Error::UnfitUser(_) => {
+            Failure::usage(NOT_RESTORED, message).fix("name an unprivileged user with --run-as")
+        }
+        Error::NoPgbackrest(_) => failed(message).fix("install the package pgbackrest"),
+        Error::NoPostgres(_) => Failure::usage(NOT_RESTORED, message)
+            .fix("install that version, or give the folder with its programs in --bin-dir"),
+        Error::Unreadable => failed(message).fix(
+            "give the root.key of the cluster that wrote the archive, and do not rename the archive's folder",
+        ),
+        Error::NoBaseBackup(_) => failed(message).fix("check that PostgreSQL's user can read the store"),
+        Error::Damaged(_) => failed(message)
+            .fix("no older base backup is intact; if the store has a copy, give the copy's URL instead"),
+        Error::TimeNotReached => failed(message)
+            .fix("choose an earlier time, or leave out --time to see how far the archive can be replayed"),
+        Error::Failed(_) => failed(message),
     }
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 use reeve_client::v1;
+use reeve_installer::address::listen;
 use serde::Serialize;
 
-use super::init::listen;
 use super::membership;
 use super::node_status::{ClusterView, votes};
 use crate::args::dry_run::{self, DryRunArgs};

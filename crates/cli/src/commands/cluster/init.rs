@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use reeve_bootstrap::{AdvertisedAddresses, InitOptions, ListenAddresses, Region, cluster_init};
+use reeve_installer::address::listen;
 use serde::Serialize;
 
 use crate::context_file;
@@ -102,33 +103,13 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
     })
 }
 
-pub(crate) fn region(name: &str) -> Region {
+fn region(name: &str) -> Region {
     Region { name: name.to_owned(), display_name: name.to_owned() }
-}
-
-/// Returns the address to listen on. If `bind` is not given and the advertised host is a name other than `localhost`,
-/// the node listens on all interfaces.
-pub(crate) fn listen(bind: Option<&str>, advertised: &str) -> String {
-    let (host, port) = advertised.rsplit_once(':').unwrap_or((advertised, ""));
-    match bind {
-        Some(bind) => format!("{bind}:{port}"),
-        None if advertised.parse::<std::net::SocketAddr>().is_ok() => advertised.to_owned(),
-        None if host == "localhost" => format!("127.0.0.1:{port}"),
-        None => format!("0.0.0.0:{port}"),
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_default_listen_address_is_derived_from_the_advertised_address() {
-        assert_eq!(listen(None, "10.0.0.7:7400"), "10.0.0.7:7400");
-        assert_eq!(listen(None, "localhost:7400"), "127.0.0.1:7400");
-        assert_eq!(listen(None, "n1.example:7400"), "0.0.0.0:7400");
-        assert_eq!(listen(Some("10.0.0.7"), "n1.example:7400"), "10.0.0.7:7400");
-    }
 
     #[test]
     fn init_creates_a_cluster_and_refuses_a_second_in_the_same_folder() {

@@ -19,7 +19,7 @@ use self::schemas::{FolderArgs, SchemaArg, UserSchema};
 use self::service_environment::ServiceEnvironment;
 use crate::commands::demo::hospitals;
 use crate::commands::demo::progress::ProgressDisplay;
-use crate::connect::login::sql_context;
+use crate::context_file::sql_context;
 use crate::context_file::{self, Contexts};
 use crate::failure::Failure;
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use reeve_domain::cluster::keys::{Auth, Provider, ProviderKind};
+use reeve_installer::invite::ExternalServer;
 use reeve_pki::server_ca;
 use toml::{Table, Value};
 
@@ -85,16 +86,6 @@ pub struct ExternalArgs {
     /// The passwords may then reach the provider's logs. Personal logins and online moves to the server do not work.
     #[arg(long, requires = "external", help_heading = HEADING)]
     plain_passwords: bool,
-}
-
-/// The details of an external server that go into an invitation. They do not include the password.
-#[derive(Clone)]
-pub struct ExternalServer {
-    /// The table `[external]`, without `ca_file`.
-    pub settings: Table,
-    pub ca_pem: String,
-    /// The parts of the URL that the agent ignores.
-    pub unused: Vec<&'static str>,
 }
 
 impl ExternalArgs {

@@ -1,20 +1,9 @@
 //! `reeve host`: sets up a machine as a registry node or a database host, from one invitation.
-//!
-//! ```text
-//! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
-//! ```
-//! The `machine` module runs both the invite and the join on one machine, for `reeve setup` and `reeve recover`.
 
-mod account;
-mod checks;
 pub(crate) mod external;
-mod folder_store;
-mod invitation;
 pub(crate) mod invite;
 mod join;
-pub(crate) mod layout;
 pub(crate) mod machine;
-mod process;
 mod server_url;
 
 use clap::{Args, Subcommand};

@@ -5,8 +5,7 @@
 use std::path::PathBuf;
 
 use reeve_database::conninfo::{self, ConnInfo};
-
-use super::invite::host;
+use reeve_installer::address::parse_host;
 
 /// Parameters that cloud providers add to their URLs. They are ignored, because the agent sets its own values.
 const UNUSED: [&str; 6] = [
@@ -60,7 +59,7 @@ impl ServerUrl {
         match (key, value.as_str()) {
             ("host", name) => {
                 let why = "its host is not a DNS name or an IP address";
-                self.host = host(name).map_err(|_| Error::Invalid(why))?;
+                self.host = parse_host(name).map_err(|_| Error::Invalid(why))?;
             }
             ("port", number) => {
                 let port = number.parse().ok().filter(|port| *port != 0);

@@ -175,14 +175,6 @@ async fn list(session: &Session) -> Result<v1::ListKeysResponse, Failure> {
     Ok(session.api()?.keys().list_keys(request).await?.into_inner())
 }
 
-/// Whether a new node needs the root.key that the cluster was created with.
-pub(crate) async fn needs_first_file(session: &Session) -> Result<bool, Failure> {
-    match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
-        response => Ok(response?.into_inner().first_file),
-    }
-}
-
 async fn show(session: &Session, is_dry_run: bool) -> Result<(), Failure> {
     if is_dry_run {
         session.say("dry run: the change would be accepted; nothing was changed");

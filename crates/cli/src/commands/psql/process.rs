@@ -6,11 +6,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 
+use reeve_cli_core::servers::CONNECT_TIMEOUT_S;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connect::login::Login;
-use crate::connect::servers::CONNECT_TIMEOUT_S;
 use crate::failure::Failure;
 
 /// The `PG*` variables that psql inherits. Every other `PG*` variable is removed, because it could select another

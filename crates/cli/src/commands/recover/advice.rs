@@ -11,13 +11,13 @@ use reeve_domain::cluster::registry_restore::forecast::{
 use reeve_domain::cluster::registry_restore::found_store::Note;
 use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_domain::tenant::Status;
+use reeve_installer::machine::Machine;
 use serde::Serialize;
 
 use super::groups::Recovered;
 use super::key;
 use super::outcome::{Outcome, State};
 use super::progress::Progress;
-use crate::commands::host::machine::Machine;
 use crate::output::to_the_second;
 
 const GUIDE: &str = "docs/guides/disaster-recovery.md";

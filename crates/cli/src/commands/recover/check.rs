@@ -8,12 +8,12 @@ use futures::{StreamExt, stream};
 use reeve_domain::Stamp;
 use reeve_domain::cluster::registry_restore::forecast::{Forecast, GroupForecast};
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
+use reeve_installer::machine::Machine;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::progress::Progress;
 use super::source::Source;
-use crate::commands::host::machine::Machine;
 use crate::failure::{Exit, Failure};
 use crate::output::to_the_second;
 

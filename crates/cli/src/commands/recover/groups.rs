@@ -6,13 +6,13 @@ use std::time::Duration;
 use reeve_client::v1::{self, Evacuation};
 use reeve_domain::cluster::registry_restore::forecast::{Expected, GroupForecast, TenantForecast};
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
+use reeve_installer::machine::Machine;
 use reeve_proto::paging;
 
 use super::outcome::{Outcome, State};
 use super::progress::Progress;
 use super::settings;
 use crate::commands::group::evacuation;
-use crate::commands::host::machine::Machine;
 use crate::commands::op;
 use crate::failure::{Exit, Failure, refused};
 use crate::session::Session;

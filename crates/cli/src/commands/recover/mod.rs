@@ -26,6 +26,7 @@ use clap::Args;
 use reeve_domain::cluster::registry_restore::forecast::Forecast;
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
 use reeve_domain::consequence::Kind;
+use reeve_installer::machine::Machine;
 use rustix::process::geteuid;
 
 use self::check::Purpose;
@@ -34,7 +35,7 @@ use self::report::Report;
 use self::source::Source;
 use crate::args::dry_run::DryRunArgs;
 use crate::commands::backup::store::{self, Bucket};
-use crate::commands::host::machine::{self, Machine, MachineArgs};
+use crate::commands::host::machine::{self, MachineArgs};
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
@@ -85,7 +86,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     if args.rehearse {
         return rehearsal::run(&args, &source, session).await;
     }
-    let mut machine = match Machine::for_recovery(&args.machine) {
+    let mut machine = match Machine::for_recovery(&args.machine.options()) {
         Err(_) if args.trial.dry_run && !geteuid().is_root() => None,
         machine => Some(machine?),
     };

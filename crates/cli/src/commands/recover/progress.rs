@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use reeve_domain::cluster::registry_restore::forecast::Forecast;
 use reeve_domain::values::Name;
+use reeve_installer::machine::Machine;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
 use super::source::Restored;
-use crate::commands::host::machine::Machine;
 use crate::failure::{Exit, Failure};
 use crate::files;
 

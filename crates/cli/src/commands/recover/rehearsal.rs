@@ -11,13 +11,14 @@ use std::time::Instant;
 use anyhow::Context as _;
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
 use reeve_domain::consequence::Kind;
+use reeve_installer::layout::make_open_dir;
+use reeve_installer::machine::Machine;
 
 use super::check::{self, Purpose};
 use super::report::Report;
 use super::source::Source;
 use super::{Recover, groups, restore_registry, start_registry};
-use crate::commands::host::layout::make_open_dir;
-use crate::commands::host::machine::{self, Machine};
+use crate::commands::host::machine;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::signals::{self, Signals};

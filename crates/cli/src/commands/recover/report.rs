@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reeve_client::v1::Evacuation;
 use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_installer::machine::Machine;
 use serde::Serialize;
 
 use super::advice::{Facts, Row};
@@ -14,7 +15,6 @@ use super::progress::Progress;
 use super::source::Source;
 use crate::commands::group::evacuation;
 use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
-use crate::commands::host::machine::Machine;
 use crate::failure::Failure;
 use crate::output::{Page, Show, col, lines, pairs, rough, table, to_the_second, wide, wrap};
 

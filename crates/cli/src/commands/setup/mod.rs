@@ -5,22 +5,22 @@
 //! ```
 //! Each step is skipped if it is already done, so the command can be repeated after a failure.
 
-mod new_cluster;
 mod store;
 mod summary;
 
 use clap::Args;
 use reeve_domain::consequence::Kind;
+use reeve_installer::machine::Machine;
+use reeve_installer::new_cluster::NewCluster;
 use serde_json::json;
 
-use self::new_cluster::NewCluster;
 use self::store::FirstStore;
 use self::summary::Summary;
 use crate::args::dry_run::{self, DryRunArgs};
 use crate::commands::backup::store::Bucket;
 use crate::commands::host::external::ExternalArgs;
 use crate::commands::host::invite::name;
-use crate::commands::host::machine::{self, Machine, MachineArgs};
+use crate::commands::host::machine::{self, MachineArgs};
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -71,7 +71,7 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     let group =
         group.map_err(|why| Failure::usage("--region is too long for the name of its first group", why))?;
     let store = FirstStore::new(&args.url, args.bucket)?;
-    let machine = Machine::new(&args.machine, args.server.server("--postgres")?)?;
+    let machine = Machine::new(&args.machine.options(), args.server.server("--postgres")?)?;
     let admin = args.admin.unwrap_or_else(|| admin_name(&machine.account.name));
     let cluster = NewCluster { machine: &machine, name: &args.name, region: &args.region, admin: &admin };
 

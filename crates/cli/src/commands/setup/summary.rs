@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use reeve_client::v1;
+use reeve_installer::machine::Machine;
 use serde::Serialize;
 
-use crate::commands::host::machine::Machine;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::{Page, Show, pairs};

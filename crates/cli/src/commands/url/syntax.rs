@@ -1,9 +1,9 @@
 //! Builds connection URLs in the syntax of each driver.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use reeve_cli_core::servers::CONNECT_TIMEOUT_S;
 
 use crate::connect::login::Login;
-use crate::connect::servers::CONNECT_TIMEOUT_S;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Format {

@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, v1};
+use reeve_installer::sql_identity;
 use reeve_pki::ca::PERSON_TTL;
 use reeve_proto::paging;
 
 use super::alarms::{Alarm, Level, length};
 use crate::commands::cluster::node_status;
-use crate::connect::sql_identity;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses, NodeConfig};
+use reeve_installer::address::listen;
 use serde::Serialize;
 
-use super::super::init::listen;
 use super::merged_records;
 use super::offline::{self, JsonOutput};
 use super::source::SourceArgs;

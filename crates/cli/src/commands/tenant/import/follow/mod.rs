@@ -6,7 +6,6 @@
 
 mod calls;
 mod ending;
-mod errors;
 mod needs;
 
 use clap::Args;

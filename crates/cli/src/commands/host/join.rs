@@ -1,0 +1,68 @@
+//! `reeve host join`: reads an invitation, and sets up this machine from it.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::Args;
+use reeve_installer::invitation::Invitation;
+use reeve_installer::join::{self, Options};
+
+use crate::failure::Failure;
+use crate::output::shell_word;
+use crate::session::Session;
+
+const INVITATION_BYTES_MAX: u64 = 1 << 20;
+
+/// Set up this machine from an invitation, and start its service
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve host invite node n2.example | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
+)]
+pub struct Join {
+    /// The invitation file; standard input by default
+    file: Option<PathBuf>,
+    /// Keep the configuration and the data in this folder
+    ///
+    /// The files belong to the current user, and no service is started.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Where a node keeps the root key; by default next to the configuration
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Do not enable and start the systemd service
+    #[arg(long)]
+    no_start: bool,
+}
+
+pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
+    let invitation = read_invitation(args.file.as_deref())?;
+    let options = Options { dir: args.dir.clone(), root_key: args.root_key.clone(), no_start: args.no_start };
+    let layout = join::run(invitation, &options, session)?;
+
+    let (name, config) = (layout.service.name(), shell_word(&layout.config));
+    if args.dir.is_some() {
+        session.say(&format!("start it with: {} --config {config}", layout.service.program()));
+    } else if args.no_start {
+        session.say(&format!("start it with: systemctl enable --now {name}"));
+    } else {
+        session.say(&format!("{name} is running; its settings are in {config}"));
+    }
+    Ok(())
+}
+
+fn read_invitation(file: Option<&Path>) -> Result<Invitation, Failure> {
+    let source: Box<dyn Read> = match file.filter(|file| file.as_os_str() != "-") {
+        Some(file) => Box::new(File::open(file).with_context(|| format!("cannot read {}", file.display()))?),
+        None if io::stdin().is_terminal() => {
+            let failure = Failure::usage("no invitation was given", "");
+            return Err(failure.fix("name the file that `reeve host invite` wrote, or pipe it in"));
+        }
+        None => Box::new(io::stdin()),
+    };
+    let mut bytes = Vec::new();
+    let read = source.take(INVITATION_BYTES_MAX).read_to_end(&mut bytes);
+    read.context("cannot read the invitation")?;
+    Invitation::parse(&bytes)
+}

@@ -13,8 +13,6 @@ use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::relocation::online::{plan, switch};
-use crate::relocation::{evacuation, move_back, move_tenant};
 use crate::tenant::erasure::erase;
 use crate::tenant::{location_history, slots};
 
@@ -39,13 +37,8 @@ pub enum Command {
     Undelete(Box<deleted::Undelete>),
     Import(Box<restore::Import>),
     Recover(restore::Recover),
-    Evacuate(evacuation::Start),
-    AdvanceEvacuation(evacuation::Advance),
-    CancelEvacuation(evacuation::Cancel),
     GiveUp(give_up::GiveUp),
     Export(export::Start),
-    Move(move_tenant::Start),
-    MoveBack(move_back::Start),
     ReportWalArchive(wal_archive::Report),
     Remove(remove::Start),
     Erase(erase::Start),
@@ -54,9 +47,6 @@ pub enum Command {
     DraftMaskRules(export::StartDraft),
     SetCopyExpiry(copy::SetExpiry),
     ExpireCopy(copy::ExpireCopy),
-    PlanMove(move_tenant::Start),
-    Switch(switch::Request),
-    SetMoveHold(switch::SetHold),
     RequestBaseJob(bases::Request),
     DrillTime(drill::Start),
     Reclaim(Box<restore::reclaim::Reclaim>),
@@ -73,7 +63,6 @@ impl Command {
         let drop_slots = match &self {
             Command::Restore(order) => order.drop_slots,
             Command::UndoRestore(order) => order.drop_slots,
-            Command::MoveBack(order) => order.drop_slots,
             _ => false,
         };
         let change = match self {
@@ -104,24 +93,13 @@ impl Command {
             Command::Reclaim(order) => restore::reclaim::start(state, at, actor, *order),
             Command::Import(order) => restore::import(state, at, actor, *order),
             Command::Recover(order) => restore::recover(state, at, actor, order, None),
-            Command::Evacuate(order) => evacuation::start(state, at, actor, order),
-            Command::AdvanceEvacuation(order) => evacuation::advance(state, at, &order),
             Command::BackfillLocations(order) => Ok(location_history::backfill(state, order)),
-            Command::CancelEvacuation(order) => evacuation::cancel(state, at, &order),
             Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
             Command::Export(order) => export::start(state, at, actor, order),
-            Command::Move(order) => move_tenant::start(state, at, actor, order),
-            Command::PlanMove(order) => plan::start(state, at, actor, order),
-            Command::Switch(order) => switch::request(state, at, &order),
-            Command::SetMoveHold(order) => switch::set_hold(state, at, &order),
-            Command::MoveBack(order) => move_back::start(state, at, actor, order),
             Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
         }?;
         slots::record_acceptance(state, &change, drop_slots);
-        let answer = match (change.operation.clone(), change.tenant.clone()) {
-            (Some(operation), Some(tenant)) => Answer::Operation { operation, tenant },
-            _ => Answer::Done,
-        };
+        let answer = Answer::of_change(&change);
         Ok((change, answer))
     }
 
@@ -252,59 +230,8 @@ impl Command {
                 Description::new(RELEASE_0_1, "tenant.export", on_tenant(ExportTenant, &order.tenant), Effect::Plain)
                     .detail(move || order.operation.to_string()),
 
-            Command::Move(order) => {
-                let effect = Effect::Relocates("tenant.move", order.to.as_ref());
-                Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
-                    .detail(move || order.operation.to_string())
-            }
-            Command::PlanMove(order) =>
-                Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
-                    .checked_as("tenant.plan_move")
-                    .detail(move || order.operation.to_string()),
-            Command::Switch(order) =>
-                Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_4, order.compare_only)
-                    .detail(move || if order.compare_only { "compare only" } else if order.force { "forced" } else { "" }.to_owned()),
-            Command::SetMoveHold(order) => {
-                let name = if order.hold { "move.hold" } else { "move.end_hold" };
-                Description::new(RELEASE_0_3, name, Requirement::Agent(&order.agent), Effect::Plain)
-                    .detail(move || format!("{} attempt {}", order.operation, order.attempt))
-            }
-            Command::MoveBack(order) => {
-                let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
-                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
-                    .since_if(RELEASE_0_5, order.drop_slots)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.refuses_reused_ids)
-                    .detail(move || order.operation.to_string())
-            }
-            Command::Evacuate(order) => {
-                let requirement = match order.plan {
-                    evacuation::Plan::Drain { .. } | evacuation::Plan::Upgrade(_) => on_fleet(ChangeTenant),
-                    evacuation::Plan::Recover(_) => on_fleet(DeleteTenant),
-                };
-                Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
-                    .detail(move || order.group.to_string())
-            }
-            Command::AdvanceEvacuation(order) =>
-                Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Pilot, Effect::Plain)
-                    .detail(move || order.group.to_string()),
             Command::BackfillLocations(_) =>
                 Description::new(RELEASE_0_4, "cluster.backfill_locations", Requirement::Pilot, Effect::Plain),
-            Command::CancelEvacuation(order) =>
-                Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&order.group))
-                    .detail(move || order.group.to_string()),
 
             Command::MakeCopy(order) => {
                 let name = if order.mask.is_some() { "tenant.clone_masked" } else { "tenant.clone" };

@@ -1,10 +1,11 @@
 //! Moves tenants to other groups. This covers moving a single tenant, and draining, upgrading or recovering a group.
 //!
-//! The data travels through a backup store, and the commands are variants of [`crate::backup::Command`].
+//! The data travels through a backup store.
 //!
 //! Other modules call `move_tenant::involves` to find out whether a tenant is moving from or to a group. They use
 //! `online::other_operations` to check what is allowed during a tenant's online move.
 
+mod command;
 pub mod consequences;
 pub mod evacuation;
 pub mod former_slugs;
@@ -21,3 +22,5 @@ pub(crate) mod trial;
 pub mod unknown_databases;
 pub mod upgrade;
 pub mod whole_server;
+
+pub use self::command::Command;

@@ -13,7 +13,7 @@ use crate::machine::command::Command;
 use crate::machine::operation::{self, Goal, Operation, Task};
 use crate::machine::state::{Change, State};
 use crate::relocation::evacuation::Plan;
-use crate::relocation::online;
+use crate::relocation::{self, online};
 use crate::values::Name;
 
 /// Announced by an agent that lists such slots, and checks them in its steps.
@@ -40,9 +40,9 @@ pub fn tenants_of(state: &State, command: &Command) -> Vec<TenantId> {
         Command::DeleteTenant(order) => &order.tenant,
         Command::Backup(backup::Command::Restore(order)) => &order.tenant,
         Command::Backup(backup::Command::UndoRestore(order)) => &order.tenant,
-        Command::Backup(backup::Command::Move(order)) => &order.tenant,
-        Command::Backup(backup::Command::MoveBack(order)) if !order.compare_only => &order.tenant,
-        Command::Backup(backup::Command::Evacuate(order)) => {
+        Command::Relocation(relocation::Command::Move(order)) => &order.tenant,
+        Command::Relocation(relocation::Command::MoveBack(order)) if !order.compare_only => &order.tenant,
+        Command::Relocation(relocation::Command::Evacuate(order)) => {
             let moves = match &order.plan {
                 Plan::Drain { .. } => true,
                 Plan::Upgrade(upgrade) => !upgrade.trial_only,

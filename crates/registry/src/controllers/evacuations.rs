@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::backup;
-use reeve_domain::relocation::evacuation;
+use reeve_domain::relocation::{self, evacuation};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, OperationId};
 use tokio_util::sync::CancellationToken;
@@ -41,7 +40,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
 async fn advance(node: &NodeContext, group: Name) -> Result<(), String> {
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| error.to_string())?;
-    let command = Command::Backup(backup::Command::AdvanceEvacuation(evacuation::Advance {
+    let command = Command::Relocation(relocation::Command::AdvanceEvacuation(evacuation::Advance {
         group,
         operation: OperationId::from_random(rand::random()),
     }));

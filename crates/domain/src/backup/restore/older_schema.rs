@@ -23,15 +23,21 @@ pub(crate) struct OlderSchema<'a> {
     in_use: u32,
 }
 
-/// The consequence of a restore, an undo, an undelete, a move back or a copy's going live. Empty for other commands.
+/// The consequence of a restore, an undo, an undelete or a copy's going live. Empty for other commands.
 pub fn consequences(state: &State, command: &Command) -> Vec<Consequence> {
-    let describe = |older: OlderSchema<'_>| {
-        format!(
-            "{}; a sequence that a later version created would start over",
-            older.describe(state, "would have")
-        )
-    };
-    Vec::from_iter(find(state, command).map(|older| Kind::OlderSchema.because(describe(older))))
+    Vec::from_iter(find(state, command).map(|older| consequence(state, &older)))
+}
+
+/// The consequence of a move back.
+pub fn of_move_back(state: &State, order: &move_back::Start) -> Vec<Consequence> {
+    let source = move_back::source(state, &order.tenant).filter(|_| !order.compare_only);
+    let older = source.and_then(|(kept, _)| of_tenant(state, &order.tenant, kept.schema_version));
+    Vec::from_iter(older.map(|older| consequence(state, &older)))
+}
+
+fn consequence(state: &State, older: &OlderSchema<'_>) -> Consequence {
+    let why = older.describe(state, "would have");
+    Kind::OlderSchema.because(format!("{why}; a sequence that a later version created would start over"))
 }
 
 fn find<'a>(state: &'a State, command: &Command) -> Option<OlderSchema<'a>> {
@@ -39,10 +45,6 @@ fn find<'a>(state: &'a State, command: &Command) -> Option<OlderSchema<'a>> {
         Command::Restore(order) => of_tenant(state, &order.tenant, restored_version(state, order)?),
         Command::UndoRestore(order) => {
             let kept = last_kept(state, state.tenant(&order.tenant).ok()?).ok()?;
-            of_tenant(state, &order.tenant, kept.schema_version)
-        }
-        Command::MoveBack(order) if !order.compare_only => {
-            let (kept, _) = move_back::source(state, &order.tenant)?;
             of_tenant(state, &order.tenant, kept.schema_version)
         }
         Command::Undelete(order) if !copy::is_copy(state, &order.tenant) => {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::audit::store::regional;
 use crate::group::replication::suspect;
 use crate::ids::NodeId;
-use crate::machine::command::Command;
+use crate::machine::command::{Command, SHARED_TAG};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::credential::readers;
@@ -46,6 +46,9 @@ pub fn since(command: &Command) -> u32 {
 
 /// The serialized name of a command. It is taken from the start of the derived `Debug` output.
 pub fn name(command: &Command) -> String {
+    if matches!(command, Command::Relocation(_)) {
+        return SHARED_TAG.to_owned();
+    }
     let text = format!("{command:?}");
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }

@@ -4,12 +4,14 @@
 
 pub mod audit_only;
 mod description;
+mod stored;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::audit_only::AuditOnly;
 pub use self::description::{Description, Effect, Requirement};
 pub(crate) use self::description::{on_fleet, on_tenant};
+pub(crate) use self::stored::SHARED_TAG;
 use crate::access::policy::last_resort;
 use crate::access::principal::{self, MintToken, RedeemToken, RedeemedToken};
 use crate::access::role::Role;
@@ -28,6 +30,7 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::monitoring::alert::{self, Acknowledge, MarkDelivered, ReportAlerts, TestAlert};
+use crate::relocation;
 use crate::schema::{self, Push, Pushed, Upload, migration};
 use crate::tenant::allowlist::{self, SetAllowlist};
 use crate::tenant::credential::{self, CredentialRead, Rotate};
@@ -38,7 +41,7 @@ use crate::values::Name;
 
 /// One command. A new feature adds a variant here, and a function in the feature's own module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 #[allow(
     clippy::large_enum_variant,
     reason = "a command lives only for one apply, so boxing its large variants would gain nothing"
@@ -130,9 +133,24 @@ pub enum Command {
     Maintenance(crate::tenant::maintenance::Order),
     Reverted(crate::group::reverted::Order),
     Adoption(crate::tenant::adoption::Order),
+    /// Shares its stored tag with `Backup`. See the module `stored`.
+    #[serde(rename(serialize = "Backup"), skip_deserializing)]
+    Relocation(relocation::Command),
     /// A stand-in for a later release's command. It exists only for upgrade tests.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
+}
+
+impl From<backup::Command> for Command {
+    fn from(command: backup::Command) -> Command {
+        Command::Backup(command)
+    }
+}
+
+impl From<relocation::Command> for Command {
+    fn from(command: relocation::Command) -> Command {
+        Command::Relocation(command)
+    }
 }
 
 impl Command {
@@ -231,6 +249,7 @@ impl Command {
             }
             Command::Webhook(order) => order.apply(state, at, actor).map(plain),
             Command::Backup(command) => command.apply(state, at, actor),
+            Command::Relocation(command) => command.apply(state, at, actor),
             Command::Migration(order) => migration::apply(state, at, actor, order),
             Command::Usage(order) => order.apply(state, at, actor),
             Command::ReportDamage(order) => crate::group::integrity::apply(state, at, order).map(plain),
@@ -320,6 +339,7 @@ impl Command {
             Command::ManageReplication(order) => order.describe(),
             Command::Migration(order) => order.describe(),
             Command::Policy(order) => order.describe(),
+            Command::Relocation(command) => command.describe(),
             Command::Reverted(order) => order.describe(),
             Command::Usage(order) => order.describe(),
             Command::Webhook(order) => order.describe(),
@@ -566,4 +586,14 @@ pub enum Answer {
     Schema(Box<Pushed>),
     Rollout(RolloutId),
     Maintenance(crate::ids::MaintenanceId),
+}
+
+impl Answer {
+    /// Names the change's operation, if it has one.
+    pub(crate) fn of_change(change: &Change) -> Answer {
+        match (change.operation.clone(), change.tenant.clone()) {
+            (Some(operation), Some(tenant)) => Answer::Operation { operation, tenant },
+            _ => Answer::Done,
+        }
+    }
 }

@@ -6,7 +6,7 @@ use reeve_domain::backup::{self, deleted};
 use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
 use reeve_domain::machine::operation::Status;
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::schema::settings::{Settings, check_schema, check_table};
 use reeve_domain::schema::{Push, allows_large_objects};
 use reeve_domain::tenant::Create;
@@ -116,7 +116,7 @@ fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
     world.up("vn-2", true);
     announce(&mut world, "vn-2");
     let moved = world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             accept_differences: Accept::Nothing,

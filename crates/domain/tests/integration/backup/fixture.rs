@@ -88,14 +88,15 @@ pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, expected: 
 }
 
 impl TestCluster {
-    pub fn backup(&mut self, command: backup::Command) -> Result<(), Refusal> {
-        self.say(Command::Backup(command)).outcome.map(drop)
+    /// Sends a backup command or a relocation command.
+    pub fn backup(&mut self, command: impl Into<Command>) -> Result<(), Refusal> {
+        self.say(command.into()).outcome.map(drop)
     }
 
     /// Builds a command from a new operation id, and sends it.
-    pub fn start(
+    pub fn start<C: Into<Command>>(
         &mut self,
-        command: impl FnOnce(OperationId) -> backup::Command,
+        command: impl FnOnce(OperationId) -> C,
     ) -> Result<OperationId, Refusal> {
         let id = self.next_operation();
         self.backup(command(id.clone())).map(|()| id)

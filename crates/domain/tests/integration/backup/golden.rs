@@ -12,7 +12,7 @@ use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::machine::operation::{Goal, Outcome, StepResult};
 use reeve_domain::relocation::online::switch::SetHold;
 use reeve_domain::relocation::unknown_databases::Listed;
-use reeve_domain::relocation::{evacuation, move_back, move_tenant};
+use reeve_domain::relocation::{Command as Relocation, evacuation, move_back, move_tenant};
 use reeve_domain::tenant::Delete;
 use reeve_domain::tenant::location_history::{Backfill, Visit};
 use reeve_domain::values::Slug;
@@ -241,9 +241,44 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         ("Backup.Export", Backup::Export(export::Start { tenant: tenant(), operation: operation() })),
+        ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
+        ("Backup.ExportMasked", super::mask::export_masked(1, operation())),
+        ("Backup.DraftMaskRules", super::mask::draft(1, operation())),
+        ("Backup.SetCopyExpiry", super::mask::set_expiry(7, Some(DAY), "copy")),
+        ("Backup.ExpireCopy", super::mask::expire(7, operation())),
+        ("Backup.ReportWalArchive", wal_report()),
+        (
+            "Backup.BackfillLocations",
+            Backup::BackfillLocations(Backfill {
+                visits: vec![(
+                    tenant(),
+                    Visit { group: name("vn-1"), last: Stamp(1_000), is_abandoned: true },
+                )],
+                is_last: true,
+            }),
+        ),
+        (
+            "Backup.GiveUp",
+            Backup::GiveUp(give_up::GiveUp {
+                tenant: tenant(),
+                operation: operation(),
+                etag: String::new(),
+                confirm: confirm(),
+            }),
+        ),
+        (
+            "Backup.Reclaim",
+            Backup::Reclaim(Box::new(Reclaim {
+                create: cluster().order(7, "hue", "vn", None),
+                group: name("vn-1"),
+                accept_differences: Accept::Nothing,
+            })),
+        ),
+    ];
+    let relocations = [
         (
             "Backup.Move",
-            Backup::Move(move_tenant::Start {
+            Relocation::Move(move_tenant::Start {
                 options: None,
                 measured_bytes: None,
                 tenant: tenant(),
@@ -255,7 +290,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.MoveBack",
-            Backup::MoveBack(move_back::Start {
+            Relocation::MoveBack(move_back::Start {
                 tenant: tenant(),
                 operation: operation(),
                 drop_slots: false,
@@ -265,15 +300,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 refuses_reused_ids: false,
             }),
         ),
-        ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
-        ("Backup.ExportMasked", super::mask::export_masked(1, operation())),
-        ("Backup.DraftMaskRules", super::mask::draft(1, operation())),
-        ("Backup.SetCopyExpiry", super::mask::set_expiry(7, Some(DAY), "copy")),
-        ("Backup.ExpireCopy", super::mask::expire(7, operation())),
-        ("Backup.ReportWalArchive", wal_report()),
         (
             "Backup.Evacuate",
-            Backup::Evacuate(evacuation::Start {
+            Relocation::Evacuate(evacuation::Start {
                 options: None,
                 measured_bytes: Default::default(),
                 accept_differences: Accept::Nothing,
@@ -284,41 +313,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.AdvanceEvacuation",
-            Backup::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation: operation() }),
-        ),
-        (
-            "Backup.BackfillLocations",
-            Backup::BackfillLocations(Backfill {
-                visits: vec![(
-                    tenant(),
-                    Visit { group: name("vn-1"), last: Stamp(1_000), is_abandoned: true },
-                )],
-                is_last: true,
-            }),
-        ),
-        ("Backup.CancelEvacuation", Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") })),
-        (
-            "Backup.GiveUp",
-            Backup::GiveUp(give_up::GiveUp {
-                tenant: tenant(),
-                operation: operation(),
-                etag: String::new(),
-                confirm: confirm(),
-            }),
-        ),
-        ("Backup.PlanMove", Backup::PlanMove(online::order(operation(), online::EVERY_OPTION))),
-        ("Backup.Switch", online::switch_request(true)),
-        (
-            "Backup.Reclaim",
-            Backup::Reclaim(Box::new(Reclaim {
-                create: cluster().order(7, "hue", "vn", None),
+            Relocation::AdvanceEvacuation(evacuation::Advance {
                 group: name("vn-1"),
-                accept_differences: Accept::Nothing,
-            })),
+                operation: operation(),
+            }),
         ),
         (
             "Backup.SetMoveHold",
-            Backup::SetMoveHold(SetHold {
+            Relocation::SetMoveHold(SetHold {
                 agent: name("vn-1"),
                 operation: operation(),
                 step: 10,
@@ -327,10 +329,15 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 hold: true,
             }),
         ),
+        ("Backup.CancelEvacuation", Relocation::CancelEvacuation(evacuation::Cancel { group: name("vn-1") })),
+        ("Backup.PlanMove", Relocation::PlanMove(online::order(operation(), online::EVERY_OPTION))),
+        ("Backup.Switch", online::switch_request(true)),
     ];
     assert_eq!(orders.len(), gold::variants::<Backup>().len());
-    let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
+    assert_eq!(relocations.len(), Relocation::NAMES.len());
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
+    commands.extend(relocations.map(|(file, order)| (file, Command::Relocation(order))));
+    let accepting = Vec::from_iter(commands.iter().filter_map(|(_, command)| accepting(command.clone())));
     commands.extend(accepting);
     let only_definitions = Replace {
         tenant: tenant(),
@@ -365,7 +372,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     };
     commands.push(("Backup.Restore.refuses_reused_ids", Command::Backup(Backup::Restore(restore))));
     commands.push(("Backup.UndoRestore.refuses_reused_ids", Command::Backup(Backup::UndoRestore(undo))));
-    commands.push(("Backup.MoveBack.refuses_reused_ids", Command::Backup(Backup::MoveBack(back))));
+    commands.push(("Backup.MoveBack.refuses_reused_ids", Command::Relocation(Relocation::MoveBack(back))));
     for (file, accept_differences) in [
         ("Backup.Restore.OtherSettings", Accept::OtherSettings),
         ("Backup.Restore.DefinitionsAndOtherSettings", Accept::DefinitionsAndOtherSettings),
@@ -453,18 +460,39 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 /// The same command with `accept_differences` set, if it has that field.
-fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
-    let (file, field) = match &mut order {
-        Backup::Restore(order) => ("Backup.Restore.accept_differences", &mut order.accept_differences),
-        Backup::Clone(order) => ("Backup.Clone.accept_differences", &mut order.accept_differences),
-        Backup::Undelete(order) => ("Backup.Undelete.accept_differences", &mut order.accept_differences),
-        Backup::Import(order) => ("Backup.Import.accept_differences", &mut order.accept_differences),
-        Backup::Recover(order) => ("Backup.Recover.accept_differences", &mut order.accept_differences),
-        Backup::Move(order) => ("Backup.Move.accept_differences", &mut order.accept_differences),
+fn accepting(mut command: Command) -> Option<(&'static str, Command)> {
+    let (file, field) = match &mut command {
+        Command::Backup(Backup::Restore(order)) => {
+            ("Backup.Restore.accept_differences", &mut order.accept_differences)
+        }
+        Command::Backup(Backup::Clone(order)) => {
+            ("Backup.Clone.accept_differences", &mut order.accept_differences)
+        }
+        Command::Backup(Backup::Undelete(order)) => {
+            ("Backup.Undelete.accept_differences", &mut order.accept_differences)
+        }
+        Command::Backup(Backup::Import(order)) => {
+            ("Backup.Import.accept_differences", &mut order.accept_differences)
+        }
+        Command::Backup(Backup::Recover(order)) => {
+            ("Backup.Recover.accept_differences", &mut order.accept_differences)
+        }
+        Command::Relocation(Relocation::Move(order)) => {
+            ("Backup.Move.accept_differences", &mut order.accept_differences)
+        }
         _ => return None,
     };
     *field = Accept::Everything;
-    Some((file, Command::Backup(order)))
+    Some((file, command))
+}
+
+#[test]
+fn the_names_under_the_shared_tag_tell_relocations_from_backup_commands() {
+    assert_eq!(gold::variants::<Relocation>(), Relocation::NAMES);
+    assert!(!gold::variants::<Backup>().iter().any(|name| Relocation::NAMES.contains(name)));
+    // State stores this name in a refusal.
+    let name = reeve_domain::cluster::version::name(&online::switch_request(true).into());
+    assert_eq!(name, "Backup");
 }
 
 #[test]

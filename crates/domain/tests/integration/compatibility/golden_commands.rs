@@ -521,7 +521,7 @@ fn every_released_command_is_read_as_it_was_written() {
         gold::check(&format!("v1/{variant}"), &entry(command));
         names.insert(variant);
     }
-    let known: BTreeSet<String> = gold::variants::<Command>().into_iter().map(str::to_owned).collect();
+    let known: BTreeSet<String> = gold::command_variants().into_iter().map(str::to_owned).collect();
     assert_eq!(names, known, "a command has no golden file");
     let files = std::fs::read_dir(gold::folder().join("v1")).unwrap().count();
     assert_eq!(files, names.len(), "a golden file has no command");
@@ -576,7 +576,7 @@ fn variants() -> Vec<String> {
         all.map(|variant| format!("{name}::{variant}")).collect()
     }
     [
-        of::<Command>("Command"),
+        gold::command_variants().into_iter().map(|variant| format!("Command::{variant}")).collect(),
         of::<Actor>("Actor"),
         of::<reeve_domain::access::principal::JoinKind>("Expect"),
         of::<Claim>("Claim"),
@@ -607,6 +607,8 @@ fn variants() -> Vec<String> {
         of::<Cause>("Cause"),
         of::<Transition>("Transition"),
         of::<reeve_domain::backup::Command>("backup::Command"),
+        // These are stored as backup commands.
+        of::<reeve_domain::relocation::Command>("backup::Command"),
         of::<reeve_domain::machine::operation::Task>("Task"),
         of::<reeve_domain::machine::operation::StepResult>("StepResult"),
         of::<Action>("replication::Action"),

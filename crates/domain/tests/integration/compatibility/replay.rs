@@ -67,7 +67,7 @@ fn the_newest_log_has_every_command_and_every_refusal_that_state_stores() {
     };
     let names = |all: Vec<&'static str>| all.into_iter().map(str::to_owned).collect::<BTreeSet<_>>();
     let commands: BTreeSet<String> = log.iter().map(|e| version::name(&e.command)).collect();
-    assert_eq!(commands, names(gold::variants::<Command>()));
+    assert_eq!(commands, names(gold::command_variants()));
     let mut state = State::default();
     let refused = log.iter().filter_map(|entry| apply(&mut state, entry).outcome.err());
     let refused: BTreeSet<String> = refused.map(|refusal| gold::variant_name(&refusal)).collect();

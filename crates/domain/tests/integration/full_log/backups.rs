@@ -6,7 +6,7 @@ use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::wal_archive::bases;
 use reeve_domain::backup::{Command, store};
 use reeve_domain::machine::operation::Goal;
-use reeve_domain::relocation::evacuation;
+use reeve_domain::relocation::{Command as Relocation, evacuation};
 
 use crate::backup::fixture::{DAY, add_store, announce, folder_store};
 use crate::backup::store_copies::{answer, copied, copy};
@@ -78,7 +78,7 @@ pub fn life_cycle(world: &mut TestCluster) {
         plan: evacuation::Plan::Drain { to: None },
         tenants: Vec::new(),
     };
-    world.backup(Command::Evacuate(drain)).unwrap();
+    world.backup(Relocation::Evacuate(drain)).unwrap();
     crate::relocation::evacuation::advance(world);
     // A base backup is refused, because the primary has not reported its new WAL archive yet.
     announce(world, "eu-1");

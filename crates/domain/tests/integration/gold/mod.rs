@@ -74,9 +74,17 @@ fn unhex(text: &str) -> Vec<u8> {
 
 /// Returns the serialized names of an enum's variants. Leaves out `Rehearse`, a dry run that is never stored.
 pub fn variants<T: DeserializeOwned>() -> Vec<&'static str> {
+    collect_variants(|collector| T::deserialize(collector).is_err())
+}
+
+/// Like [`variants`], for `Command`. Only its derived function `deserialize` knows the names, and its trait does not.
+pub fn command_variants() -> Vec<&'static str> {
+    collect_variants(|collector| reeve_domain::Command::deserialize(collector).is_err())
+}
+
+fn collect_variants(fails: impl FnOnce(VariantCollector<'_>) -> bool) -> Vec<&'static str> {
     let mut found = Vec::new();
-    let result = T::deserialize(VariantCollector(&mut found));
-    assert!(result.is_err() && !found.is_empty(), "not an enum");
+    assert!(fails(VariantCollector(&mut found)) && !found.is_empty(), "not an enum");
     found.retain(|name| *name != "Rehearse");
     found
 }

@@ -7,7 +7,7 @@ use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::group::encryption::{self, Folder, Order, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::monitoring::alert;
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::tenant::Create;
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, Refusal};
@@ -131,7 +131,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
     send(&mut world, own(true)).unwrap();
     let start_move = |world: &mut TestCluster| {
         world.start(|operation| {
-            backup::Command::Move(move_tenant::Start {
+            Relocation::Move(move_tenant::Start {
                 options: None,
                 measured_bytes: None,
                 tenant: tenant(1),

@@ -14,8 +14,8 @@ use reeve_domain::machine::operation::{SchedulingOptions, Status};
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
 use reeve_domain::monitoring::health::AgeLimits;
-use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::Options as MoveOptions;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::schema::options::{self, Options};
 use reeve_domain::schema::{self, Push};
 use reeve_domain::stream::cdc;
@@ -92,7 +92,7 @@ fn say(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: Some(MoveOptions { offline: true, allow_no_pitr: true, ..MoveOptions::default() }),
             measured_bytes: None,
             tenant: tenant(1),

@@ -12,7 +12,7 @@ use reeve_domain::group::replication::{self, Observation, Role};
 use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements, Grade, conditions};
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::{Actor, Command, Stamp};
 
 use crate::backup::fixture::{announce, assert_refused, cluster, tenant};
@@ -170,7 +170,7 @@ fn a_damaged_tenant_is_neither_moved_nor_deleted_while_a_standby_has_a_healthy_c
     announce(&mut world, "vn-1");
     damage(&mut world, "vn-1");
     let moved = world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

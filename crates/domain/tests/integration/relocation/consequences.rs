@@ -12,7 +12,7 @@ use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult
 use reeve_domain::relocation::evacuation::{self, Plan};
 use reeve_domain::relocation::online::{self, Options, plan};
 use reeve_domain::relocation::upgrade::Upgrade;
-use reeve_domain::relocation::{consequences, move_tenant};
+use reeve_domain::relocation::{Command as Relocation, consequences, move_tenant};
 use reeve_domain::tenant::database_settings;
 use reeve_domain::tenant::profile::meaning;
 use reeve_domain::values::Slug;
@@ -30,8 +30,8 @@ fn offline(allow_major_upgrade: bool, allow_no_pitr: bool) -> Options {
     Options { offline: true, allow_major_upgrade, allow_no_pitr, ..Options::default() }
 }
 
-fn evacuate(plan: Plan, options: Options) -> Backup {
-    Backup::Evacuate(evacuation_order(plan, options))
+fn evacuate(plan: Plan, options: Options) -> Relocation {
+    Relocation::Evacuate(evacuation_order(plan, options))
 }
 
 fn evacuation_order(plan: Plan, options: Options) -> evacuation::Start {
@@ -52,16 +52,19 @@ pub fn golden_commands() -> [(&'static str, Command); 7] {
     let mut facts = external::facts();
     external::server(&mut facts).settings.insert("timezone".to_owned(), "UTC".to_owned());
     [
-        ("Backup.Move.allow_offline", Command::Backup(Backup::Move(falling_back.clone()))),
-        ("Backup.PlanMove.allow_offline", Command::Backup(Backup::PlanMove(falling_back))),
-        ("Backup.Evacuate.allow_offline", Command::Backup(evacuate(Plan::Drain { to: None }, newer))),
+        ("Backup.Move.allow_offline", Command::Relocation(Relocation::Move(falling_back.clone()))),
+        ("Backup.PlanMove.allow_offline", Command::Relocation(Relocation::PlanMove(falling_back))),
+        ("Backup.Evacuate.allow_offline", Command::Relocation(evacuate(Plan::Drain { to: None }, newer))),
         (
             "ReportMember.external_settings",
             Command::ReportMember(ReportMember { agent: name("rds-1"), facts }),
         ),
-        ("Backup.Move.allow", Command::Backup(Backup::Move(moving.clone()))),
-        ("Backup.PlanMove.allow", Command::Backup(Backup::PlanMove(moving))),
-        ("Backup.Evacuate.allow", Command::Backup(evacuate(Plan::Drain { to: None }, offline(true, true)))),
+        ("Backup.Move.allow", Command::Relocation(Relocation::Move(moving.clone()))),
+        ("Backup.PlanMove.allow", Command::Relocation(Relocation::PlanMove(moving))),
+        (
+            "Backup.Evacuate.allow",
+            Command::Relocation(evacuate(Plan::Drain { to: None }, offline(true, true))),
+        ),
     ]
 }
 
@@ -80,7 +83,7 @@ fn with_target(version: &str, pgbackrest_error: &str) -> TestCluster {
 
 fn start_move(world: &mut TestCluster, to: &str, options: Options) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        Backup::Move(move_tenant::Start { to: Some(name(to)), ..order(operation, options) })
+        Relocation::Move(move_tenant::Start { to: Some(name(to)), ..order(operation, options) })
     })
 }
 

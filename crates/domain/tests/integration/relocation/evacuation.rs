@@ -9,7 +9,7 @@ use reeve_domain::machine::operation::{Goal, Outcome, Status};
 use reeve_domain::relocation::evacuation::{
     self, Advance, Cancel, Evacuation, Method, NOT_IN_ARCHIVE, Plan, Progress, Recovery, Start,
 };
-use reeve_domain::relocation::whole_server;
+use reeve_domain::relocation::{Command as Relocation, whole_server};
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 
 use crate::backup::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, tenant};
@@ -45,7 +45,7 @@ fn drain(to: &str) -> Plan {
 }
 
 pub fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(), Refusal> {
-    world.backup(Backup::Evacuate(Start {
+    world.backup(Relocation::Evacuate(Start {
         options: None,
         measured_bytes: Default::default(),
         accept_differences: Accept::Nothing,
@@ -56,7 +56,7 @@ pub fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(),
 }
 
 fn cancel(world: &mut TestCluster) -> Result<(), Refusal> {
-    world.backup(Backup::CancelEvacuation(Cancel { group: name("vn-1") }))
+    world.backup(Relocation::CancelEvacuation(Cancel { group: name("vn-1") }))
 }
 
 pub fn current(world: &TestCluster) -> &Evacuation {
@@ -67,7 +67,7 @@ pub fn current(world: &TestCluster) -> &Evacuation {
 pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     while let Some(group) = evacuation::due(&world.state).pop() {
         let operation = world.next_operation();
-        let command = Command::Backup(Backup::AdvanceEvacuation(Advance { group, operation }));
+        let command = Command::Relocation(Relocation::AdvanceEvacuation(Advance { group, operation }));
         world.say_as(Actor::Pilot, command).outcome.unwrap();
     }
     let entries = world.state.evacuations.values().flat_map(|e| &e.tenants);
@@ -152,7 +152,7 @@ fn drains_move_tenants_to_an_external_group_and_back_even_if_its_agent_changes()
     assert_eq!(finish(&mut world), ["bach-mai Move Done", "cho-ray Move Done"]);
     assert_eq!(ca(&world), crate::fixture::external::PROVIDER_CA);
 
-    let back = Backup::Evacuate(Start {
+    let back = Relocation::Evacuate(Start {
         options: None,
         measured_bytes: Default::default(),
         accept_differences: Accept::Nothing,

@@ -1,10 +1,10 @@
 //! Tests moves that are undone while their target is fenced or lost.
 
-use reeve_domain::backup::{self, schedule};
+use reeve_domain::backup::schedule;
 use reeve_domain::cluster::{registry_restore, version};
 use reeve_domain::machine::operation::{self, Goal, Kind, Outcome, Status, StepState};
-use reeve_domain::relocation::leftovers;
 use reeve_domain::relocation::online::Options;
+use reeve_domain::relocation::{Command as Relocation, leftovers};
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
 use reeve_domain::tenant::location_history;
 use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
@@ -15,7 +15,7 @@ use crate::backup::wal_archive::archiving;
 use crate::fixture::{ADMIN, TestCluster, name};
 
 fn start(world: &mut TestCluster, offline: bool) -> Result<OperationId, Refusal> {
-    world.start(|id| backup::Command::Move(order(id, Options { offline, ..Options::default() })))
+    world.start(|id| Relocation::Move(order(id, Options { offline, ..Options::default() })))
 }
 
 /// Cancels a move at this step, and completes the undo on the source.

@@ -7,7 +7,7 @@ use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::monitoring::health;
 use reeve_domain::monitoring::history::marks;
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::{Command, OperationId, Refusal, Stamp};
 
@@ -17,7 +17,7 @@ use crate::fixture::{TestCluster, name};
 
 fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

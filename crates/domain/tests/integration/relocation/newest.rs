@@ -1,6 +1,5 @@
 //! Tests that a recovery takes each tenant's newest state, going by what the replay of each WAL archive finds.
 
-use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Source};
 use reeve_domain::cluster::registry_restore::found_store::{self, Inventory};
@@ -8,7 +7,7 @@ use reeve_domain::cluster::registry_restore::ownership::{self, Takeover};
 use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult, Task};
 use reeve_domain::relocation::evacuation::{self, Method, Plan, Recovery, Start};
 use reeve_domain::relocation::unknown_databases::Listed;
-use reeve_domain::relocation::{move_tenant, survey};
+use reeve_domain::relocation::{Command as Relocation, move_tenant, survey};
 use reeve_domain::{BackupId, Command, OperationId, Stamp, tenant::Status as TenantStatus};
 
 use super::evacuation::{advance, current, finish};
@@ -66,7 +65,7 @@ fn start(world: &mut TestCluster, lost: &str, to: &str) {
         options: None,
         measured_bytes: Default::default(),
     };
-    world.backup(Backup::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(order)).unwrap();
 }
 
 /// The group whose archive the running survey replays, and the operation.
@@ -212,7 +211,7 @@ fn a_moved_tenant_comes_from_the_moves_backup_if_its_new_archive_ends_too_early(
         turn: Default::default(),
         accept_differences: Accept::Nothing,
     };
-    let moved = world.start(|operation| Backup::Move(order(operation))).unwrap();
+    let moved = world.start(|operation| Relocation::Move(order(operation))).unwrap();
     world.finish(&moved);
     let backup = world.catalog(1).latest().unwrap().at.id.to_string();
     lose_both(&mut world, false);

@@ -20,7 +20,7 @@ use reeve_domain::monitoring::health::AgeLimits;
 use reeve_domain::relocation::online::plan::{self, Plan};
 use reeve_domain::relocation::online::switch::{self, SetHold};
 use reeve_domain::relocation::online::{self, MoveProgress, Options, Phase, SwitchMode};
-use reeve_domain::relocation::{evacuation, move_back, move_tenant};
+use reeve_domain::relocation::{Command as Relocation, evacuation, move_back, move_tenant};
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::credential::{NextCredential, Rotate};
 use reeve_domain::tenant::{self as tenants, resolve};
@@ -59,16 +59,16 @@ pub fn order(operation: OperationId, options: Options) -> move_tenant::Start {
     }
 }
 
-pub fn switch_request(force: bool) -> backup::Command {
-    backup::Command::Switch(switch::Request { tenant: tenant(1), force, compare_only: false })
+pub fn switch_request(force: bool) -> Relocation {
+    Relocation::Switch(switch::Request { tenant: tenant(1), force, compare_only: false })
 }
 
-fn compare_request(force: bool) -> backup::Command {
-    backup::Command::Switch(switch::Request { tenant: tenant(1), force, compare_only: true })
+fn compare_request(force: bool) -> Relocation {
+    Relocation::Switch(switch::Request { tenant: tenant(1), force, compare_only: true })
 }
 
-fn drain(options: Options) -> backup::Command {
-    backup::Command::Evacuate(evacuation::Start {
+fn drain(options: Options) -> Relocation {
+    Relocation::Evacuate(evacuation::Start {
         group: name("vn-1"),
         plan: evacuation::Plan::Drain { to: None },
         accept_differences: Accept::Nothing,
@@ -102,11 +102,11 @@ fn rehearsal(world: &TestCluster, follow: Option<SwitchMode>) -> backup::Command
 /// golden file.
 pub fn grown_commands() -> Vec<(&'static str, Command)> {
     let mut world = archiving();
-    let moving = backup::Command::Move(order(OperationId::from_random(2), EVERY_OPTION));
+    let moving = Relocation::Move(order(OperationId::from_random(2), EVERY_OPTION));
     let mut commands = vec![
-        ("Backup.Move.options", Command::Backup(moving)),
-        ("Backup.Evacuate.options", Command::Backup(drain(EVERY_OPTION))),
-        ("Backup.Switch.compare_only", Command::Backup(compare_request(false))),
+        ("Backup.Move.options", Command::Relocation(moving)),
+        ("Backup.Evacuate.options", Command::Relocation(drain(EVERY_OPTION))),
+        ("Backup.Switch.compare_only", Command::Relocation(compare_request(false))),
         ("Backup.Import.follow", Command::Backup(import(&world, SwitchMode::Now))),
         ("Backup.Import.rehearsal", Command::Backup(rehearsal(&world, None))),
     ];
@@ -123,7 +123,7 @@ pub fn grown_commands() -> Vec<(&'static str, Command)> {
 }
 
 fn start(world: &mut TestCluster, options: Options) -> Result<OperationId, Refusal> {
-    world.start(|operation| backup::Command::Move(order(operation, options)))
+    world.start(|operation| Relocation::Move(order(operation, options)))
 }
 
 fn following(options: Options) -> (TestCluster, OperationId) {
@@ -147,7 +147,7 @@ fn hold_order(world: &TestCluster, id: &OperationId, hold: bool) -> SetHold {
 
 fn set_hold(world: &mut TestCluster, id: &OperationId, hold: bool) -> Applied {
     let order = hold_order(world, id, hold);
-    let applied = world.say(Command::Backup(backup::Command::SetMoveHold(order)));
+    let applied = world.say(Command::Relocation(Relocation::SetMoveHold(order)));
     assert_eq!(applied.outcome.as_ref().err(), None);
     applied
 }
@@ -318,7 +318,7 @@ fn a_pause_limit_refuses_an_offline_move_of_unknown_length() {
     let mut world = archiving();
     let options = Options { offline: true, max_pause_ms: Some(HOUR), ..AUTOMATIC };
     let unmeasured = |operation| {
-        backup::Command::Move(move_tenant::Start { measured_bytes: None, ..order(operation, options) })
+        Relocation::Move(move_tenant::Start { measured_bytes: None, ..order(operation, options) })
     };
     assert_refused(world.start(unmeasured), "not known");
     let both = Options { offline: true, ..MANUAL };
@@ -379,7 +379,7 @@ fn the_plan_decides_whether_a_move_runs_online_runs_offline_or_fails() {
 fn planning_a_move_neither_locks_the_tenant_nor_interrupts_a_backup() {
     let mut world = archiving();
     let backup = start_scheduled_backup(&mut world);
-    let id = world.start(|operation| backup::Command::PlanMove(order(operation, AUTOMATIC))).unwrap();
+    let id = world.start(|operation| Relocation::PlanMove(order(operation, AUTOMATIC))).unwrap();
     assert!(world.op(&backup).is_running(Goal::TakeBackup) && world.op(&id).is_running(Goal::PlanMove));
     assert_eq!(world.finish(&backup), Status::Done);
     let moving = start(&mut world, AUTOMATIC).unwrap();
@@ -445,7 +445,7 @@ fn only_the_current_attempt_of_a_step_can_pause_clients() {
     let of_target = SetHold { agent: name("vn-2"), ..open.clone() };
     let of_other_epoch = SetHold { epoch: open.epoch.next(), ..open };
     for order in [earlier, of_target, of_other_epoch] {
-        assert_refused(world.backup(backup::Command::SetMoveHold(order)), "is not open");
+        assert_refused(world.backup(Relocation::SetMoveHold(order)), "is not open");
     }
     assert!(resolution(&world).serves());
 }
@@ -722,9 +722,8 @@ fn a_drain_passes_its_options_to_the_move_of_each_tenant() {
     world.backup(drain(MANUAL)).unwrap();
     assert_refused(world.backup(drain(AUTOMATIC)), "already");
     for _ in 0..2 {
-        let advance = |operation| {
-            backup::Command::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation })
-        };
+        let advance =
+            |operation| Relocation::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation });
         let id = world.start(advance).unwrap();
         let known = online::of(world.op(&id)).unwrap();
         assert_eq!(known.options, MANUAL);
@@ -743,7 +742,7 @@ fn an_online_import_activates_the_tenant_after_the_copy_is_finished() {
     world.run_until(&id, Goal::ReceiveChanges);
     assert_eq!(waits_for(&world, &id), "`reeve tenant switch imported`");
     let request = switch::Request { tenant: tenant(9), force: false, compare_only: false };
-    world.backup(backup::Command::Switch(request)).unwrap();
+    world.backup(Relocation::Switch(request)).unwrap();
     assert_eq!(waits_for(&world, &id), "");
     world.run_until(&id, Goal::FinishCopy);
     assert!(world.op(&id).step(Goal::SwapDatabase).is_none());

@@ -1,11 +1,11 @@
 //! A recovery restores the tenants of a lost group into a target group. These tests also lose the target group, during
 //! the recovery or soon after it.
 
-use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::Source;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::machine::operation::{Goal, Status, Task};
+use reeve_domain::relocation::Command as Relocation;
 use reeve_domain::relocation::evacuation::{Method, NOT_IN_ARCHIVE, Plan, Recovery, Start};
 use reeve_domain::{Command, OperationId};
 
@@ -39,7 +39,7 @@ fn recover_again(world: &mut TestCluster) -> OperationId {
         plan: Plan::Recover(Recovery { to: name("vn-3"), method: Method::Archive, micros: None }),
         tenants: Vec::new(),
     };
-    world.backup(Backup::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(order)).unwrap();
     advance(world).remove(0)
 }
 

@@ -13,8 +13,8 @@ use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status,
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::groups_in_use;
 use reeve_domain::relocation::evacuation::{Cancel, Method, NOT_IN_ARCHIVE, Plan, Recovery, Start};
-use reeve_domain::relocation::former_slugs;
 use reeve_domain::relocation::unknown_databases::{self, Listed};
+use reeve_domain::relocation::{Command as Relocation, former_slugs};
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, OperationId, Refusal, Revision, Stamp};
 
@@ -54,7 +54,7 @@ fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec
         options: None,
         measured_bytes: Default::default(),
     };
-    world.backup(Backup::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(order)).unwrap();
     advance(world)
 }
 
@@ -269,7 +269,7 @@ fn the_archive_of_a_group_without_known_tenants_is_listed() {
     assert!(recover_empty_group(&mut world, "eu-1", Method::Server).is_empty());
 
     let [cancelled] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();
-    world.backup(Backup::CancelEvacuation(Cancel { group: name("vn-3") })).unwrap();
+    world.backup(Relocation::CancelEvacuation(Cancel { group: name("vn-3") })).unwrap();
     assert!(advance(&mut world).is_empty());
     assert_eq!(world.op(&cancelled).status, Status::Undone);
 

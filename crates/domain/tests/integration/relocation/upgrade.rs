@@ -1,6 +1,5 @@
 //! Tests cordons, major upgrades, moving a tenant back after an upgrade, and collation versions.
 
-use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::sequences::Sequence;
 use reeve_domain::backup::retention::{self, KeptAs};
@@ -10,7 +9,7 @@ use reeve_domain::machine::operation::{Goal, Kind, Outcome, Status, StepResult, 
 use reeve_domain::monitoring::alert;
 use reeve_domain::relocation::evacuation::{self, Evacuation, Method, Plan, Progress};
 use reeve_domain::relocation::upgrade::Upgrade;
-use reeve_domain::relocation::{move_back, move_tenant};
+use reeve_domain::relocation::{Command as Relocation, move_back, move_tenant};
 use reeve_domain::{BackupId, Command, OperationId, Refusal, Stamp};
 
 use super::evacuation::advance;
@@ -27,8 +26,8 @@ fn installed() -> Software {
     }
 }
 
-fn upgrade(to: &str, wave_size: u32, trial_only: bool) -> Backup {
-    Backup::Evacuate(evacuation::Start {
+fn upgrade(to: &str, wave_size: u32, trial_only: bool) -> Relocation {
+    Relocation::Evacuate(evacuation::Start {
         options: None,
         measured_bytes: Default::default(),
         group: name("vn-1"),
@@ -44,7 +43,7 @@ pub fn golden_commands() -> [(&'static str, Command); 2] {
         facts: Facts { software: Some(installed()), ..Facts::default() },
     };
     [
-        ("Backup.Evacuate.Upgrade", Command::Backup(upgrade("vn-2", 4, false))),
+        ("Backup.Evacuate.Upgrade", Command::Relocation(upgrade("vn-2", 4, false))),
         ("ReportMember.software", Command::ReportMember(report)),
     ]
 }
@@ -92,7 +91,7 @@ fn start_move_back(
     compare_only: bool,
 ) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        Backup::MoveBack(move_back::Start {
+        Relocation::MoveBack(move_back::Start {
             tenant: tenant(1),
             operation,
             drop_slots: false,
@@ -112,7 +111,7 @@ fn a_cordoned_group_gets_no_new_or_moved_tenant() {
     world.create(40, "hue", "vn", None).outcome.unwrap();
     assert_eq!(group_of(&world, 40), "vn-1");
     let moved = world.start(|operation| {
-        Backup::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

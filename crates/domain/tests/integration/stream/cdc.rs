@@ -9,7 +9,7 @@ use reeve_domain::ids::StreamId;
 use reeve_domain::machine::operation::{Goal, Status as End};
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::stream::cdc::command::{self, Action, Manage};
 use reeve_domain::stream::cdc::report::{self, News, Observations, Observed, Report, Update};
 use reeve_domain::stream::cdc::status::{self, Phase};
@@ -469,7 +469,7 @@ fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the
     world.up("vn-9", true);
     announce(&mut world, "vn-9");
     let start_move = |operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

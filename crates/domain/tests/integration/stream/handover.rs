@@ -1,7 +1,7 @@
 //! Tests when a change stream continues through a move without a gap.
 
-use reeve_domain::backup;
 use reeve_domain::machine::operation::{Goal, Outcome, Status, StepResult};
+use reeve_domain::relocation::Command as Relocation;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::handover::{self, Mark};
@@ -47,7 +47,7 @@ fn try_start(world: &mut TestCluster, to: &str, offline: bool) -> Result<Operati
     world.start(|operation| {
         let mut order = order(operation, Options { offline, ..Options::default() });
         order.to = Some(name(to));
-        backup::Command::Move(order)
+        Relocation::Move(order)
     })
 }
 

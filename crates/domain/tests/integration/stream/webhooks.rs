@@ -11,7 +11,7 @@ use reeve_domain::backup::restore::{Point, Recover};
 use reeve_domain::cluster::keys;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::monitoring::alert::Kind;
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::secret::Sealed;
 use reeve_domain::stream::webhook::delivery::{Delivery, Failing, Outcome, Progress};
 use reeve_domain::stream::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
@@ -183,7 +183,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
     announce(&mut world, "vn-2");
     world.back_up(2);
     let relocate = |operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),

@@ -6,8 +6,8 @@ use reeve_domain::backup::{Command as Backup, store};
 use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4, RaiseVersion};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
 use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, Timeout};
-use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::Options;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::tenant::erasure::receipt::{self, Fate};
 use reeve_domain::tenant::limits::Set;
 use reeve_domain::tenant::location_history::{self, Backfill};
@@ -36,7 +36,10 @@ fn two_regions() -> TestCluster {
 /// Starts a move of tenant 1 to eu-1, and runs it until this step is open.
 fn move_until(world: &mut TestCluster, goal: Goal) -> OperationId {
     let start = |operation| {
-        Backup::Move(move_tenant::Start { to: Some(name("eu-1")), ..order(operation, Options::default()) })
+        Relocation::Move(move_tenant::Start {
+            to: Some(name("eu-1")),
+            ..order(operation, Options::default())
+        })
     };
     let moving = world.start(start).unwrap();
     world.run_until(&moving, goal);

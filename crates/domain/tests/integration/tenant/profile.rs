@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::Point;
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::group::ReportMember;
 use reeve_domain::group::config::SettingState;
 use reeve_domain::machine::operation::{Goal, Outcome, Status, StepResult};
-use reeve_domain::relocation::consequences;
 use reeve_domain::relocation::online::Options;
+use reeve_domain::relocation::{Command as Relocation, consequences};
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::profile::{self, Profile, Setting, arrival, meaning, route};
 use reeve_domain::{Command, OperationId, Revision};
@@ -34,7 +33,7 @@ fn world() -> TestCluster {
 }
 
 fn start_move(world: &mut TestCluster, options: Options) -> OperationId {
-    world.start(|operation| Backup::Move(order(operation, options))).unwrap()
+    world.start(|operation| Relocation::Move(order(operation, options))).unwrap()
 }
 
 /// Lets the load report these settings.

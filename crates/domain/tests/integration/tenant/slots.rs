@@ -4,8 +4,8 @@ use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Replace, Undo};
 use reeve_domain::machine::operation::Goal;
-use reeve_domain::relocation::move_back;
 use reeve_domain::relocation::online::Options;
+use reeve_domain::relocation::{Command as Relocation, move_back};
 use reeve_domain::tenant::Delete;
 use reeve_domain::tenant::slots::{self, Slots};
 use reeve_domain::{Command, OperationId};
@@ -44,11 +44,11 @@ fn undo(operation: OperationId, drop_slots: bool) -> Command {
 
 fn move_offline(operation: OperationId, drop_slots: bool) -> Command {
     let options = Options { offline: true, allow_no_pitr: true, drop_slots, ..Options::default() };
-    Command::Backup(Backup::Move(order(operation, options)))
+    Command::Relocation(Relocation::Move(order(operation, options)))
 }
 
 fn go_back(operation: OperationId, drop_slots: bool) -> Command {
-    Command::Backup(Backup::MoveBack(move_back::Start {
+    Command::Relocation(Relocation::MoveBack(move_back::Start {
         tenant: tenant(1),
         operation,
         drop_slots,

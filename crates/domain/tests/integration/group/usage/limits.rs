@@ -3,8 +3,8 @@
 use reeve_domain::backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Status;
-use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::Options as MoveOptions;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::tenant::Class;
 use reeve_domain::tenant::limits::{Set, SetQuota, consequence, quota_of};
 use reeve_domain::{OperationId, Refusal, group};
@@ -21,7 +21,7 @@ fn allow(world: &mut TestCluster, regions: &str) -> Result<(), Refusal> {
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: Some(MoveOptions { offline: true, allow_no_pitr: true, ..MoveOptions::default() }),
             measured_bytes: None,
             tenant: tenant(1),

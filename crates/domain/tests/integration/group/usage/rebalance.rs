@@ -5,6 +5,7 @@ use reeve_domain::group::usage::disk::{Disk, Purpose};
 use reeve_domain::group::usage::shortage::Shortage;
 use reeve_domain::group::usage::{Load, Report, Reports};
 use reeve_domain::machine::operation::Goal;
+use reeve_domain::relocation::Command as Relocation;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::relocation::rebalance::{Measurements, Request, Survey};
 use reeve_domain::tenant::{Class, Status, Tenant};
@@ -99,7 +100,7 @@ fn a_tenant_moves_within_its_regions_and_a_second_plan_is_empty() {
     assert_eq!(fleet.plan(), MOVE.replace("bach-mai", "cho-ray"));
 
     fleet.request.excluded.clear();
-    let start = |operation| backup::Command::Move(order(operation, Options::default()));
+    let start = |operation| Relocation::Move(order(operation, Options::default()));
     let moving = fleet.world.start(start).unwrap();
     fleet.world.run_until(&moving, Goal::LoadDatabase);
     assert_eq!(fleet.plan(), "", "a tenant that is being moved counts towards its target group");
@@ -124,7 +125,7 @@ fn an_unhealthy_tenant_stays_and_the_plan_says_why() {
 fn a_tenant_is_not_moved_for_a_day_after_a_failed_move() {
     let mut fleet = Fleet::new();
     fleet.request.excluded.insert(tenant(2));
-    let start = |operation| backup::Command::Move(order(operation, Options::default()));
+    let start = |operation| Relocation::Move(order(operation, Options::default()));
     let id = fleet.world.start(start).unwrap();
     fleet.world.run_until(&id, Goal::LoadDatabase);
     let mut plan_after = |reason: &str, ago_ms: u64| {

@@ -8,7 +8,7 @@ use reeve_domain::backup::{self, schedule};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked};
 use reeve_domain::machine::operation::Kind;
 use reeve_domain::relocation::evacuation::{self, Plan, Progress};
-use reeve_domain::relocation::move_tenant;
+use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::tenant::erasure::receipt::{self, Entry, Fate};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::tenant::resolve;
@@ -21,7 +21,7 @@ use crate::tenant::erase;
 
 fn start_move(world: &mut TestCluster) -> Result<OperationId, Refusal> {
     world.start(|operation| {
-        backup::Command::Move(move_tenant::Start {
+        Relocation::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
             tenant: tenant(1),
@@ -77,7 +77,7 @@ fn a_drain_skips_an_unsealed_tenant_with_the_reason() {
         plan: Plan::Drain { to: Some(name("vn-1")) },
         tenants: Vec::new(),
     };
-    world.backup(backup::Command::Evacuate(drain)).unwrap();
+    world.backup(Relocation::Evacuate(drain)).unwrap();
     assert!(crate::relocation::evacuation::advance(&mut world).is_empty());
     let progress = &evacuation::get(&world.state, &name("rds")).unwrap().tenants[0].progress;
     assert!(

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::CAPACITY_DEFAULT;
 use reeve_domain::machine::request::Key;
-use reeve_domain::relocation::consequences;
 use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
 use reeve_domain::relocation::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
+use reeve_domain::relocation::{Command, consequences};
 use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
@@ -207,7 +206,7 @@ async fn propose(
     intent: Intent,
     validate_only: bool,
 ) -> Result<Option<v1::Evacuation>, Status> {
-    let is_start = matches!(intent.command(), reeve_domain::Command::Backup(Command::Evacuate(_)));
+    let is_start = matches!(intent.command(), reeve_domain::Command::Relocation(Command::Evacuate(_)));
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let mut intent = slots::add_loss(ctx, call, &permit, intent, validate_only).await;
     if !validate_only {

@@ -29,7 +29,7 @@ use reeve_domain::consequence::Kind;
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::online::switch;
-use reeve_domain::relocation::{consequences, former_slugs, move_back};
+use reeve_domain::relocation::{self, consequences, former_slugs, move_back};
 use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId};
@@ -503,9 +503,9 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command =
-            Command::Switch(switch::Request { tenant, force: wire.force, compare_only: wire.compare_only });
-        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
+        let order = switch::Request { tenant, force: wire.force, compare_only: wire.compare_only };
+        let intent = intent(relocation::Command::Switch(order), key);
+        let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SwitchTenantResponse { operation }))
     }
 
@@ -519,7 +519,7 @@ impl BackupService for BackupHandler {
         let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let found = if wire.compare_only { Vec::new() } else { consequences::of_move_back(&state, &tenant) };
-        let command = Command::MoveBack(move_back::Start {
+        let order = move_back::Start {
             tenant,
             operation: new_operation(),
             drop_slots: slots::is_accepted(&self.ctx, &call),
@@ -531,8 +531,11 @@ impl BackupService for BackupHandler {
                 wire.accept_row_differences,
             ),
             refuses_reused_ids: self.refuses_reused_ids(&call),
-        });
-        let intent = self.checking_schema(&call, command, key).await?.with_consequences(found);
+        };
+        let older = older_schema::of_move_back(&state, &order);
+        let intent = intent(relocation::Command::MoveBack(order), key)
+            .with_consequences(older)
+            .with_consequences(found);
         let intent = slots::add_loss(&self.ctx, &call, &permit, intent, wire.validate_only).await;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
@@ -685,8 +688,8 @@ fn visible(
     id.filter(|id| grant.sees_id(id)).cloned().ok_or_else(|| status::no_tenant(text))
 }
 
-pub(super) fn intent(command: Command, key: Key) -> Intent {
-    Intent::new(reeve_domain::Command::Backup(command)).once(key)
+pub(super) fn intent(command: impl Into<reeve_domain::Command>, key: Key) -> Intent {
+    Intent::new(command.into()).once(key)
 }
 
 pub(super) fn new_operation() -> OperationId {

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::consequence::{Consequence, Kind};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::online::{self, Options, plan, switch};
-use reeve_domain::relocation::{consequences, evacuation, move_tenant};
+use reeve_domain::relocation::{Command, consequences, evacuation, move_tenant};
 use reeve_domain::tenant::profile::route;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, State, TenantId};
@@ -95,7 +94,7 @@ pub(super) async fn start(
         (order.operation, order.to) = (new_operation(), Some(to.clone()));
         // Propose the operation that plans the move. Omit the request id, so that the caller can still use that id
         // for the move itself.
-        let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));
+        let command = Intent::new(reeve_domain::Command::Relocation(Command::PlanMove(order)));
         let (id, _) = operation_of(&ctx.propose(call, permit, command).await?)?;
         response.plan_operation = id.to_string();
     }
@@ -117,8 +116,8 @@ pub(super) async fn try_first(
 ) -> Result<Intent, Status> {
     let (state, mut permit, mut command) = (ctx.state(), permit.clone(), intent.command().clone());
     let (options, group) = match &mut command {
-        reeve_domain::Command::Backup(Command::Move(order)) => (&mut order.options, None),
-        reeve_domain::Command::Backup(Command::Evacuate(order)) => match &order.plan {
+        reeve_domain::Command::Relocation(Command::Move(order)) => (&mut order.options, None),
+        reeve_domain::Command::Relocation(Command::Evacuate(order)) => match &order.plan {
             evacuation::Plan::Recover(_) => return Ok(intent),
             evacuation::Plan::Upgrade(upgrade) if upgrade.trial_only => return Ok(intent),
             _ => (&mut order.options, Some(order.group.clone())),
@@ -206,7 +205,7 @@ pub(crate) async fn sync(
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;
     if switch::changes_hold(&state, operation, order.hold, controllers::now(&state)) {
-        let command = reeve_domain::Command::Backup(Command::SetMoveHold(order.clone()));
+        let command = reeve_domain::Command::Relocation(Command::SetMoveHold(order.clone()));
         state = ctx.propose(call, permit, Intent::new(command)).await?.state;
     }
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;

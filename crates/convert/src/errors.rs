@@ -4,6 +4,7 @@ use reeve_domain::TenantId;
 use reeve_domain::monitoring::errors::Failing;
 use reeve_domain::schema::migration::rollout::Comparison;
 use reeve_domain::tenant::errors::{Cause, ErrorCount, ErrorKind};
+use reeve_domain::text::clip;
 use reeve_proto::v1;
 
 use crate::audit_event::stamp;
@@ -25,7 +26,7 @@ fn kind(from: &ErrorKind) -> v1::ErrorCount {
 }
 
 fn kind_from_wire(wire: &v1::ErrorCount) -> ErrorKind {
-    let short = |text: &str| plain(&text[..text.floor_char_boundary(NAME_BYTES_MAX)]);
+    let short = |text: &str| plain(&clip(text, NAME_BYTES_MAX));
     ErrorKind {
         cause: Cause::from_name(&wire.cause),
         sqlstate: short(&wire.sqlstate),

@@ -30,6 +30,6 @@ pub use machine::event::Event;
 pub use machine::operation::Operation;
 pub use machine::refusal::Refusal;
 pub use machine::state::State;
-pub use reeve_types::{backoff, consequence, digest, ids, secret, values};
+pub use reeve_types::{backoff, consequence, digest, ids, secret, text, values};
 pub use tenant::Tenant;
 pub use tenant::resolve::Resolution;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::error::clip;
+use crate::error::abbreviate;
 use crate::squash::{Baseline, flyway_baseline};
 use crate::version_number::Version;
 use crate::{Layout, Migration, flyway, history, namesakes};
@@ -424,7 +424,8 @@ fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
 pub(crate) fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     let mut keys = keys.into_iter();
     let shown = keys.by_ref().take(NAMED_MAX);
-    let shown: Vec<String> = shown.map(|key| clip(&key.escape_debug().to_string(), KEY_CHARS_MAX)).collect();
+    let shown: Vec<String> =
+        shown.map(|key| abbreviate(&key.escape_debug().to_string(), KEY_CHARS_MAX)).collect();
     match keys.count() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),

@@ -31,9 +31,9 @@ impl Error {
     fn located(location: String, what: &str, advice: &str) -> Error {
         let available =
             MESSAGE_CHARS_MAX.saturating_sub(location.chars().count() + advice.chars().count() + 4);
-        let message = format!("{location}: {}; {advice}", clip(what, available.max(40)));
+        let message = format!("{location}: {}; {advice}", abbreviate(what, available.max(40)));
         Error {
-            message: clip(&message, MESSAGE_CHARS_MAX).replace(char::is_control, " "),
+            message: abbreviate(&message, MESSAGE_CHARS_MAX).replace(char::is_control, " "),
             others: Vec::new(),
         }
     }
@@ -73,7 +73,7 @@ impl Problems {
 }
 
 /// Shortens a text to at most `max` characters, including the ellipsis that marks the cut.
-pub(crate) fn clip(text: &str, max: usize) -> String {
+pub(crate) fn abbreviate(text: &str, max: usize) -> String {
     if text.chars().nth(max).is_none() {
         return text.to_owned();
     }

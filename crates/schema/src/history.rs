@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256, Sha384};
 
-use crate::error::clip;
+use crate::error::abbreviate;
 use crate::flyway::{self, Prefix};
 use crate::setup::{create_schema, quoted};
 use crate::version_number::{diesel_version, leading_digits, number_and_title};
@@ -116,8 +116,8 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                  (installed_rank, version, description, type, script, checksum, installed_by, execution_time, success) \
                  SELECT COALESCE(pg_catalog.max(installed_rank), 0) + 1, {version}, {}, '{kind}', {}, {}, \
                  CURRENT_USER, {}, true FROM {table}",
-                literal(&clip(&name.description, 200)),
-                literal(&clip(&file.path, 1000)),
+                literal(&abbreviate(&name.description, 200)),
+                literal(&abbreviate(&file.path, 1000)),
                 flyway::checksum(file),
                 i32::try_from(took.as_millis()).unwrap_or(i32::MAX),
             )

@@ -1,4 +1,4 @@
-//! What both the registry and a client need: ids, validated values, digests, encrypted secrets and the backoff.
+//! What both the registry and a client need: ids, validated values, digests, encrypted secrets and small helpers.
 //!
 //! Like `reeve-domain`, which re-exports these modules, this crate does no I/O.
 
@@ -7,6 +7,7 @@ pub mod consequence;
 pub mod digest;
 pub mod ids;
 pub mod secret;
+pub mod text;
 pub mod values;
 pub mod version;
 

@@ -1,6 +1,7 @@
 //! Formats times, durations, sizes and states for display.
 
 use jiff::{SignedDuration, Timestamp};
+pub use reeve_domain::text::bytes;
 pub use reeve_proto::step_label;
 
 /// Converts a protobuf enum name for display: `STATE_ACTIVE` with the prefix `STATE_` becomes `active`.
@@ -57,20 +58,6 @@ pub fn aged_bytes(size: u64, age_s: u64) -> String {
     }
 }
 
-/// Formats a size in the largest unit in which the number is at least 1.
-pub fn bytes(size: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let mut value = size as f64;
-    let mut unit = "B";
-    for next in UNITS {
-        if value < 1024.0 {
-            break;
-        }
-        (value, unit) = (value / 1024.0, next);
-    }
-    if unit == "B" { format!("{size} B") } else { format!("{value:.1} {unit}") }
-}
-
 fn instant(time: prost_types::Timestamp) -> Option<Timestamp> {
     Timestamp::new(time.seconds, time.nanos).ok()
 }
@@ -80,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_are_formatted_for_display() {
+    fn times_and_states_are_formatted_for_display() {
         let at = |seconds, nanos| Some(prost_types::Timestamp { seconds, nanos });
         assert_eq!(time(at(0, 0)), "1970-01-01T00:00:00Z");
         assert_eq!(time(at(1_795_472_100, 250_000_000)), "2026-11-23T22:15:00.25Z");
@@ -90,7 +77,6 @@ mod tests {
         assert_eq!(took(at(1, 0), at(1, 42_000_000)), "42 ms");
         assert_eq!(took(at(1, 0), at(4, 100_000_000)), "3.1 s");
         assert_eq!(took(at(1, 0), None), "");
-        assert_eq!((bytes(0), bytes(1536)), ("0 B".to_owned(), "1.5 KiB".to_owned()));
         assert_eq!(plain("STATE_ACTIVE", "STATE_"), "active");
     }
 }

@@ -222,7 +222,7 @@ pub fn without_middle(text: String) -> String {
     if text.len() <= TEXT_BYTES_MAX {
         return text;
     }
-    let boundary = |at: usize| (0..=at).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let boundary = |at: usize| text.floor_char_boundary(at);
     let (start, end) = (boundary(TEXT_BYTES_MAX - END_BYTES), boundary(text.len() - END_BYTES));
     format!("{} … {}", &text[..start], &text[end..])
 }

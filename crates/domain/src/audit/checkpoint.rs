@@ -184,7 +184,7 @@ impl Order {
                 }
             }
             Order::Fail { error } => {
-                known.failure.get_or_insert(crate::machine::operation::clip(&error));
+                known.failure.get_or_insert(crate::machine::operation::clip_line(&error));
             }
         }
         Ok(match *known == before && !has_changed_stores {
@@ -216,7 +216,7 @@ impl Order {
                     .detail(move || format!("{} {}", written.number, digest::hex(&written.hash))),
             Order::Fail { error } =>
                 Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Pilot, Effect::Plain)
-                    .detail(move || crate::machine::operation::clip(error)),
+                    .detail(move || crate::machine::operation::clip_line(error)),
         }
     }
 }

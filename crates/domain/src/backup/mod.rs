@@ -249,7 +249,7 @@ impl Failure {
     fn of(operation: &Operation, at: Stamp) -> Option<Failure> {
         let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
         (operation.status == OperationStatus::Undone && !was_stopped)
-            .then(|| Failure { at, error: operation::clip(&operation.detail) })
+            .then(|| Failure { at, error: operation::clip_line(&operation.detail) })
     }
 }
 

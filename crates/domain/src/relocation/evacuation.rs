@@ -535,7 +535,7 @@ impl Evacuation {
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {
             is_undone,
             reason: reason.to_owned(),
-            detail: operation::clip(detail),
+            detail: operation::clip_line(detail),
         };
         let Some(operation) = state.operations.get(id) else {
             return Some(failed(false, "", "its outcome was not recorded; see `reeve op get`"));

@@ -130,7 +130,7 @@ pub(super) fn advance(
     let mut survey = evacuation.survey.take()?;
     let last = evacuation.listing_operation.as_ref().and_then(|id| state.operations.get(id));
     if let Some((replay, last)) = survey.replays.last_mut().zip(last.filter(|o| o.status != Status::Done)) {
-        replay.failure.get_or_insert((last.reason.clone(), operation::clip(&last.detail)));
+        replay.failure.get_or_insert((last.reason.clone(), operation::clip_line(&last.detail)));
     }
     let mut started = None;
     while started.is_none()

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::consequence::{Consequence, Kind};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
-use crate::group::usage::{CAPABILITY, size_text};
+use crate::group::usage::CAPABILITY;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
 use crate::tenant::{self, Class, Tenant, Update, data_copies};
+use crate::text::bytes_from_mib;
 use crate::values::Name;
 
 /// The smallest quota. An empty database is nearly this large, so a smaller value is probably in the wrong unit.
@@ -44,7 +45,7 @@ impl Quota {
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let action = if self.blocks_growth { "block" } else { "warn" };
-        write!(f, "{} ({action})", size_text(self.bytes))
+        write!(f, "{} ({action})", bytes_from_mib(self.bytes))
     }
 }
 
@@ -112,8 +113,8 @@ pub fn consequence(state: &State, tenant: &TenantId, order: SetQuota) -> Option<
     Some(Kind::QuotaReached.because(format!(
         "the database of {} has {} already, so a quota of {} would {effect} at once",
         tenant.slug,
-        size_text(size),
-        size_text(quota.bytes)
+        bytes_from_mib(size),
+        bytes_from_mib(quota.bytes)
     )))
 }
 
@@ -210,7 +211,7 @@ fn check_alone(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
 
 fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<u64>) -> Result<(), Refusal> {
     if quota.bytes < QUOTA_BYTES_MIN {
-        let why = format!("must be at least {}", size_text(QUOTA_BYTES_MIN));
+        let why = format!("must be at least {}", bytes_from_mib(QUOTA_BYTES_MIN));
         return Err(Refusal::field("tenant.quota", why));
     }
     if quota.blocks_growth {
@@ -223,7 +224,7 @@ fn check_quota(state: &State, tenant: &Tenant, quota: Quota, size_bytes: Option<
                 "the database of {} on group {} has {} already; choose a larger quota, or add --force",
                 tenant.slug,
                 tenant.placement.group,
-                size_text(size)
+                bytes_from_mib(size)
             );
             Err(Refusal::field("tenant.quota", why))
         }

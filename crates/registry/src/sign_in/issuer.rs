@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::text::clip;
 use reeve_storage::http_client::{RequestError, is_loopback};
 use reqwest::header::ACCEPT;
 use reqwest::{Client, ClientBuilder, RequestBuilder};
@@ -111,7 +112,5 @@ pub fn describe(code: &str, description: &str) -> String {
 /// Truncates a provider's text, and removes control characters from it.
 pub(super) fn printable(text: &str, bytes_max: usize) -> String {
     let words = text.split(|c: char| c.is_whitespace() || reeve_convert::is_odd(c));
-    let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
-    line.truncate(line.floor_char_boundary(bytes_max));
-    line
+    clip(&words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" "), bytes_max)
 }

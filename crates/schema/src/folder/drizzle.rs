@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::listing::Entry;
 use super::{Plan, Planned};
-use crate::error::{Problems, clip};
+use crate::error::{Problems, abbreviate};
 use crate::{Error, Kind, notes};
 
 pub(super) const JOURNAL: &str = "meta/_journal.json";
@@ -42,8 +42,9 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let (mut problems, mut listed, mut latest) = (Problems::default(), HashSet::new(), i64::MIN);
     for Listed { tag, when } in journal.entries {
         let path = format!("{tag}.sql");
-        let refuse =
-            |what: &str, advice: &str| Error::new(JOURNAL, format!("{} {what}", clip(&path, 100)), advice);
+        let refuse = |what: &str, advice: &str| {
+            Error::new(JOURNAL, format!("{} {what}", abbreviate(&path, 100)), advice)
+        };
         let Some(entry) = by_path.get(path.as_str()) else {
             problems
                 .add(refuse("is listed, but is not in the folder", "restore the file, or remove its entry"));

@@ -6,7 +6,7 @@
 use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
 use crate::Error;
-use crate::error::clip;
+use crate::error::abbreviate;
 use crate::roles::{Role, RoleMap, flag, is_of_supabase};
 
 const ROLES: &str = "remove it, or map each of its roles with --role NAME=application (or reader, owner or none); \
@@ -41,8 +41,8 @@ enum Clause {
 pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap) -> Result<(), Error> {
     let words = statement.words();
     let refuse = |what: &str, advice: &str| {
-        let start = clip(statement.sql, 400).split_whitespace().collect::<Vec<_>>().join(" ");
-        Err(Error::at(path, statement.line, format!("\"{}\" {what}", clip(&start, 70)), advice))
+        let start = abbreviate(statement.sql, 400).split_whitespace().collect::<Vec<_>>().join(" ");
+        Err(Error::at(path, statement.line, format!("\"{}\" {what}", abbreviate(&start, 70)), advice))
     };
     // Unlike `refuse`, this does not quote the statement, which may hold a password or a connection string.
     let refuse_command = |command: &str, advice: &str| {
@@ -107,8 +107,8 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &mut RoleMap)
     }
     if let Some((clause, role)) = foreign_role(words, map) {
         map.add(&role, Role::Owner);
-        let (clause, advice) = describe(clause, &clip(&role, 40));
-        let what = format!("{clause} names the role {}, which a tenant does not have", clip(&role, 63));
+        let (clause, advice) = describe(clause, &abbreviate(&role, 40));
+        let what = format!("{clause} names the role {}, which a tenant does not have", abbreviate(&role, 63));
         return Err(Error::at(path, statement.line, what, advice));
     }
     if lets_everyone_create(words) {

@@ -5,7 +5,7 @@ use memchr::memchr;
 use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use crate::Error;
-use crate::error::clip;
+use crate::error::abbreviate;
 use crate::file::newlines;
 use crate::sections::Piece;
 
@@ -164,7 +164,7 @@ impl<'a> Splitter<'a> {
             "\\copy" => "use COPY ... FROM stdin with the rows in this file",
             _ => "remove it, or write it as SQL",
         };
-        let what = format!("the psql command {} cannot run here", clip(command, 30));
+        let what = format!("the psql command {} cannot run here", abbreviate(command, 30));
         Err(Error::at(self.path, self.line_at(backslash.start), what, advice))
     }
 
@@ -186,7 +186,7 @@ impl<'a> Splitter<'a> {
                 Err(Error::at(
                     self.path,
                     self.line_at(colon.start),
-                    format!("the psql variable :{} has no value here", clip(text, 40)),
+                    format!("the psql variable :{} has no value here", abbreviate(text, 40)),
                     "replace it with its value",
                 ))
             }

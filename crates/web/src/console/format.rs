@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost_types::{Duration, Timestamp};
+pub use reeve_domain::text::bytes;
 
 use super::language::Language;
 use super::markup::{self, Markup, nothing};
@@ -25,17 +26,6 @@ pub fn utc(time: Timestamp) -> String {
 
 pub fn date(time: Option<Timestamp>) -> Markup {
     time.map_or_else(nothing, |time| markup::time(&exact(time), &utc(time)))
-}
-
-pub fn bytes(size: u64) -> String {
-    let (mut value, mut unit) = (size as f64, "B");
-    for larger in ["KiB", "MiB", "GiB", "TiB"] {
-        if value >= 1024.0 {
-            (value, unit) = (value / 1024.0, larger);
-        }
-    }
-    let decimals = usize::from(unit != "B" && value < 100.0);
-    format!("{value:.decimals$} {unit}")
 }
 
 /// The last part of a principal's id: "alice" for `spiffe://cluster/person/alice`.
@@ -127,9 +117,6 @@ mod tests {
         let (en, vi) = (Language::English, Language::Vietnamese);
         let at = |seconds| Timestamp { seconds, nanos: 5 };
         for (shown, expected) in [
-            (bytes(512), "512 B"),
-            (bytes(1536), "1.5 KiB"),
-            (bytes(300 << 30), "300 GiB"),
             (en.count(999_u32), "999"),
             (en.count(1_000_u32), "1,000"),
             (vi.count(1_234_567_u32), "1.234.567"),

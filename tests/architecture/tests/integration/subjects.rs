@@ -4,7 +4,8 @@
 use crate::workspace::{crate_sources, paths_from_root, top_module};
 
 /// The modules that every subject may use. Those before `machine` come from `reeve-types`.
-const SHARED: &str = "backoff consequence digest ids secret values machine access::role cluster::version";
+const SHARED: &str =
+    "backoff consequence digest ids secret text values machine access::role cluster::version";
 
 /// Each subject, and the modules that it may use in addition to `SHARED`. Only `compliance` may use the whole
 /// `monitoring` module. The subject `machine` may use `monitoring::alert`, because the state machine stores the

@@ -5,7 +5,7 @@ use reeve_convert::history as convert;
 use reeve_domain::monitoring::history::{self, Metric, Window};
 use serde::Serialize;
 
-use crate::output::{Page, Show, ago_ms, bytes, col, lines, plain, rough, table, time, to_the_second, wrap};
+use crate::output::{Page, Show, ago_ms, col, lines, plain, rough, table, time, to_the_second, wrap};
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const GAP: char = '·';
@@ -120,7 +120,7 @@ fn row(metric: Metric, points: &[history::Point], window: &Window) -> Vec<String
             BARS[(share * (BARS.len() - 1) as f32).round() as usize]
         })
     });
-    vec![name.to_owned(), bars.collect(), metric.text(peak, bytes), history::clock(at)]
+    vec![name.to_owned(), bars.collect(), metric.text(peak), history::clock(at)]
 }
 
 impl Show for LoadHistory {

@@ -8,7 +8,7 @@ use crate::backup::Store;
 use crate::backup::store::copy;
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::Stamp;
-use crate::machine::operation::clip;
+use crate::machine::operation::clip_line;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
@@ -82,7 +82,7 @@ impl Report {
                 .behind_since
                 .or(Some(at))
                 .filter(|_| self.coverage != Coverage::Complete),
-            error: self.error.as_deref().map(clip),
+            error: self.error.as_deref().map(clip_line),
         };
         copy::changed(&self.store)
     }
@@ -93,7 +93,7 @@ impl Report {
             Coverage::Partial => "lacks some audit records",
             Coverage::Complete => "has all audit records",
         };
-        let error = self.error.as_ref().map(|error| format!("; {}", clip(error)));
+        let error = self.error.as_ref().map(|error| format!("; {}", clip_line(error)));
         format!("{} {what}{}", self.store, error.unwrap_or_default())
     }
 }

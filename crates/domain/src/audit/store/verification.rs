@@ -8,7 +8,7 @@ use crate::backup::DAY_MS;
 use crate::cluster::version;
 use crate::digest::{self, Hash};
 use crate::ids::Stamp;
-use crate::machine::operation::clip;
+use crate::machine::operation::clip_line;
 use crate::machine::state::State;
 use crate::values::Name;
 
@@ -62,7 +62,7 @@ impl Problems {
     pub fn of(details: &[String]) -> Option<Problems> {
         Some(Problems {
             count: u32::try_from(details.len()).unwrap_or(u32::MAX),
-            first: clip(details.first()?),
+            first: clip_line(details.first()?),
             digest: digest::of(details),
         })
     }
@@ -103,7 +103,7 @@ impl Verification {
             self.accepted = None;
         }
         self.attempted = Some(at);
-        self.error = attempt.error.as_deref().map(clip);
+        self.error = attempt.error.as_deref().map(clip_line);
         self.locks.extend(attempt.locks);
     }
 }
@@ -111,7 +111,7 @@ impl Verification {
 impl Attempt {
     pub(super) fn summary(&self) -> String {
         let problems = self.problems.as_ref().map(Problems::summary);
-        let error = self.error.as_ref().map(|error| format!("not checked: {}", clip(error)));
+        let error = self.error.as_ref().map(|error| format!("not checked: {}", clip_line(error)));
         let parts: Vec<String> = problems.into_iter().chain(error).collect();
         if parts.is_empty() { "intact".to_owned() } else { parts.join("; ") }
     }

@@ -14,11 +14,12 @@ use super::plan::is_current;
 use super::{Durability, Observation, Phase, Replication, Role, Transition};
 use crate::group::Group;
 use crate::group::integrity::guard;
+use crate::group::usage::Reports;
 use crate::group::usage::disk::Purpose;
-use crate::group::usage::{Reports, size_text};
 use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
+use crate::text::bytes_from_mib;
 use crate::values::Name;
 
 /// Describes a suspect in messages, after its name.
@@ -111,7 +112,7 @@ impl fmt::Display for Wait {
             ),
             Wait::SpaceUnknown => write!(f, "will be rebuilt once its free disk space is known"),
             Wait::LacksSpace(bytes) => {
-                write!(f, "will be rebuilt once its disk has {} more free space", size_text(*bytes))
+                write!(f, "will be rebuilt once its disk has {} more free space", bytes_from_mib(*bytes))
             }
         }
     }

@@ -170,13 +170,3 @@ impl Reports {
         self.of(&group.primary, now)?.databases.get(tenant)?.size_bytes
     }
 }
-
-/// Formats a size for messages: in TiB or GiB if it is at least one such unit, and otherwise in MiB.
-pub(crate) fn size_text(bytes: u64) -> String {
-    let (unit, shift) = match bytes.checked_ilog2().unwrap_or(0) {
-        40.. => ("TiB", 40),
-        30..40 => ("GiB", 30),
-        _ => ("MiB", 20),
-    };
-    format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64)
-}

@@ -37,7 +37,7 @@ pub(crate) use queue::{
 pub use report::{
     CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, is_counted, report, retry, timeout,
 };
-pub(crate) use report::{abandon, advance, clip, end, preempt, store};
+pub(crate) use report::{abandon, advance, clip_line, end, preempt, store};
 pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};
 pub use task::{StepResult, Task};
 

@@ -19,6 +19,7 @@ use crate::relocation::online::{other_operations, supervise, switch};
 use crate::stream::cdc;
 use crate::tenant::credential::rotate;
 use crate::tenant::{self, allowlist};
+use crate::text::clip;
 use crate::values::Name;
 
 /// An agent's report of one attempt at one step.
@@ -126,11 +127,11 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
         // `PROOF_LINES_MAX`.
         step.proof.clear();
     }
-    step.proof.extend(report.proof.iter().map(|line| clip(line)));
+    step.proof.extend(report.proof.iter().map(|line| clip_line(line)));
     step.proof.truncate(PROOF_LINES_MAX);
     step.error = match state.cluster.version >= RELEASE_0_1 {
-        true => clip_to(&report.error, ERROR_BYTES_MAX),
-        false => clip(&report.error),
+        true => clip(&report.error, ERROR_BYTES_MAX),
+        false => clip_line(&report.error),
     };
     match report.outcome {
         Outcome::Done | Outcome::AlreadyTrue => {
@@ -167,7 +168,7 @@ fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
         None | Some(Next::Advance) => {}
         Some(Next::Replace(steps)) => task::replace_steps(state, operation, steps)?,
         Some(Next::Fail { code, error }) => {
-            operation.steps[operation.cursor].error = clip_to(&error, ERROR_BYTES_MAX);
+            operation.steps[operation.cursor].error = clip(&error, ERROR_BYTES_MAX);
             return give_up(state, at, operation, code);
         }
     }
@@ -203,7 +204,7 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     let is_due = due.is_some_and(|due| at >= due);
     if step.goal == Goal::DrainClients && (is_due || rotate::is_drained(state, &operation)) {
         let proof = rotate::drained(state, &operation, step.timeout_ms);
-        operation.steps[index].proof = proof.iter().map(|line| clip(line)).collect();
+        operation.steps[index].proof = proof.iter().map(|line| clip_line(line)).collect();
         operation.wait = None;
         advance(state, at, &mut operation)?;
         return Ok(store(state, at, operation));
@@ -281,7 +282,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     }
     if operation.status == Status::Queued {
         operation.reason = CANCELLED.to_owned();
-        operation.detail = clip(&order.reason);
+        operation.detail = clip_line(&order.reason);
         end(state, at, &mut operation, Status::Undone);
         return Ok(store(state, at, operation));
     }
@@ -296,7 +297,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
         return Ok(Change::none());
     }
     operation.reason = CANCELLED.to_owned();
-    operation.detail = clip(&order.reason);
+    operation.detail = clip_line(&order.reason);
     begin_undo(state, at, &mut operation)?;
     Ok(store(state, at, operation))
 }
@@ -526,7 +527,7 @@ fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) 
     let step = &mut operation.steps[operation.cursor];
     step.state = StepState::Failed;
     operation.detail = format!("{}: {}", step.goal.as_str(), step.error);
-    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip(code) };
+    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip_line(code) };
     begin_undo(state, at, operation)
 }
 
@@ -595,14 +596,7 @@ pub(crate) fn end(state: &mut State, at: Stamp, operation: &mut Operation, statu
     }
 }
 
-pub(crate) fn clip(text: &str) -> String {
-    clip_to(text, LINE_BYTES_MAX)
-}
-
-fn clip_to(text: &str, bytes_max: usize) -> String {
-    let mut end = text.len().min(bytes_max);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
+/// Cuts a text to [`LINE_BYTES_MAX`].
+pub(crate) fn clip_line(text: &str) -> String {
+    clip(text, LINE_BYTES_MAX)
 }

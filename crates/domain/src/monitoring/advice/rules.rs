@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, Inspection, Kind, index_hash};
-use crate::group::usage::size_text;
 use crate::monitoring::health::long;
+use crate::text::bytes_from_mib;
 
 /// A table with fewer rows is cheap to scan, so its indexes and statistics do not matter yet.
 pub const ROWS_MIN: u64 = 10_000;
@@ -209,7 +209,7 @@ fn wasted(bytes: u64, needed_bytes: Option<u64>) -> Option<u64> {
 }
 
 fn waste_text(wasted: u64, bytes: u64) -> String {
-    format!("An estimated {} of {} is wasted space.", size_text(wasted), size_text(bytes))
+    format!("An estimated {} of {} is wasted space.", bytes_from_mib(wasted), bytes_from_mib(bytes))
 }
 
 fn invalid(table: &Table, index: &Index) -> Option<Finding> {
@@ -284,7 +284,7 @@ fn indexes(found: &mut Inspection, table: &Table, root: &Table) {
     }
 
     for &index in valid.iter().filter(|index| is_large && !needed.contains(index.name.as_str())) {
-        let evidence = format!("The index takes {}, and slows every insert.", size_text(index.bytes));
+        let evidence = format!("The index takes {}, and slows every insert.", bytes_from_mib(index.bytes));
         found.findings.push(of_index(Kind::UnusedIndex, table, index, evidence, drop_sql(table, index)));
     }
     found.used_indexes.extend(needed.into_iter().map(index_hash));

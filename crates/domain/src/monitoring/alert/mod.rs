@@ -16,8 +16,8 @@ pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAle
 pub use kind::Kind;
 pub(crate) use message::FIRST;
 pub use message::{NamedTenant, Names, STORED_CHECKPOINTS, Subject};
+pub(crate) use report::Occurrence;
 pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
-pub(crate) use report::{Occurrence, clip};
 
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp, TenantId};

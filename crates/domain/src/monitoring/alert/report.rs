@@ -7,6 +7,7 @@ use crate::ids::{AlertId, Revision, Stamp, TenantId};
 use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::text::clip;
 
 /// A current problem, for which the leader raises or updates an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,11 +55,11 @@ impl RaisedAlert {
     pub fn add(&mut self, tenant: &TenantId, detail: &str) {
         if self.count == 1 && self.tenant.is_some() {
             self.tenants.extend(self.tenant.clone());
-            self.details.push(clip(&self.detail).to_owned());
+            self.details.push(clip(&self.detail, DETAIL_BYTES_MAX));
         }
         if self.count > 0 && self.tenants.len() < TENANTS_MAX {
             self.tenants.push(tenant.clone());
-            self.details.push(clip(detail).to_owned());
+            self.details.push(clip(detail, DETAIL_BYTES_MAX));
         }
         self.count += 1;
     }
@@ -123,7 +124,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
     raised.tenants.truncate(TENANTS_MAX);
     raised.details.truncate(TENANTS_MAX);
     let id = raised.id();
-    let detail = clip(&raised.detail).to_owned();
+    let detail = clip(&raised.detail, DETAIL_BYTES_MAX);
     let modified = state.revision.next();
     let before = state.alerts.get(&id);
     let alert = match before {
@@ -206,14 +207,6 @@ fn forget_oldest(state: &mut State) {
     for (_, id) in over.into_iter().take(beyond) {
         state.alerts.remove(&id);
     }
-}
-
-pub(crate) fn clip(text: &str) -> &str {
-    let mut end = text.len().min(DETAIL_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 /// The alerts whose last state change has not been delivered to the webhook, in the order of those changes. If nothing

@@ -33,6 +33,7 @@ use crate::tenant::credential::rotation_schedule;
 use crate::tenant::isolation::Severity;
 use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::PROVED_MS;
+use crate::text::clip;
 use crate::values::Name;
 
 /// How long an agent's heartbeats must be missing before an alert is raised. The time is measured from when the
@@ -208,7 +209,7 @@ impl AlertEvaluation {
         let listed = all
             .iter()
             .filter(|_| all.len() > 1)
-            .filter_map(|one| Some((one.tenant.clone()?, alert::clip(&one.detail).to_owned())));
+            .filter_map(|one| Some((one.tenant.clone()?, clip(&one.detail, alert::DETAIL_BYTES_MAX))));
         let (tenants, details): (Vec<TenantId>, Vec<String>) = listed.take(alert::TENANTS_MAX).unzip();
         let raised = RaisedAlert {
             kind,
@@ -516,7 +517,7 @@ pub fn delta(
                 let has_other_tenants = (lists_tenants && known.tenants != wrong.tenants)
                     || (stores_first_tenant
                         && (&known.tenant, &known.details) != (&wrong.tenant, &wrong.details));
-                (known.detail != alert::clip(&wrong.detail) || has_other_tenants)
+                (known.detail != clip(&wrong.detail, alert::DETAIL_BYTES_MAX) || has_other_tenants)
                     && memory.may_retell(id, now)
             }
         };

@@ -4,12 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Condition, Grade, MEASURED_MS, is_default};
 use crate::group::MemberStatus;
-use crate::group::usage::{SIZE_RECENT_S, size_text};
+use crate::group::usage::SIZE_RECENT_S;
 use crate::ids::Stamp;
 use crate::machine::operation::{Goal, Operation, StepState};
 use crate::machine::state::State;
 use crate::monitoring::alert::{self, Alert, Kind};
 use crate::tenant::{Tenant, limits};
+use crate::text::bytes_from_mib;
 use crate::values::Name;
 
 /// A tenant's use of the disk and of its quota, as last reported by the primary.
@@ -82,7 +83,7 @@ pub(crate) fn storage(state: &State, tenant: &Tenant, growth: Option<Growth>, no
     let growth = growth.filter(|growth| now.millis_since(growth.at) <= MEASURED_MS);
     let (grade, mut text) = quota(state, tenant, growth);
     if let Some(growth) = growth.filter(|growth| growth.temp_file_bytes >= 1 << 20) {
-        let held = size_text(growth.temp_file_bytes);
+        let held = bytes_from_mib(growth.temp_file_bytes);
         text.push_str(&format!("; its statements hold {held} of temporary files"));
     }
     let group = state.groups.get(&tenant.placement.group);
@@ -100,7 +101,7 @@ fn quota(state: &State, tenant: &Tenant, growth: Option<Growth>) -> (Grade, Stri
             false => (Grade::Good, "no quota".to_owned()),
         };
     };
-    let limit = size_text(quota.bytes);
+    let limit = bytes_from_mib(quota.bytes);
     if is_blocked {
         return (Grade::Bad, format!("its quota of {limit} refuses inserts and updates"));
     }
@@ -108,7 +109,7 @@ fn quota(state: &State, tenant: &Tenant, growth: Option<Growth>) -> (Grade, Stri
     let Some(size) = growth.and_then(|growth| growth.size_bytes) else {
         return (Grade::Unknown, format!("its quota of {limit} was not checked"));
     };
-    let used = size_text(size);
+    let used = bytes_from_mib(size);
     if quota.is_reached(size) {
         (Grade::Warning, format!("{used} is over its quota of {limit}"))
     } else if quota.blocks_growth && quota.is_near(size) {

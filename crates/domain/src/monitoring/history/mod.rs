@@ -17,6 +17,7 @@ pub use self::range::{
 };
 use crate::group::usage::Load;
 use crate::ids::Stamp;
+use crate::text::bytes;
 
 /// The capability that an agent reports if it keeps a history.
 pub const CAPABILITY: &str = "load_history";
@@ -198,8 +199,8 @@ impl Metric {
         peaks.max_by(|one, other| one.0.total_cmp(&other.0))
     }
 
-    /// A value with its unit. `bytes` formats a size.
-    pub fn text(self, value: f32, bytes: fn(u64) -> String) -> String {
+    /// A value with its unit.
+    pub fn text(self, value: f32) -> String {
         let number = |value: f32| {
             let decimals = usize::from(value < 10.0);
             format!("{value:.decimals$}").trim_end_matches(".0").to_owned()
@@ -293,7 +294,7 @@ mod tests {
             (Metric::Lag, 2.5, "2.5 s"),
             (Metric::Size, 7.0, "7 B"),
         ] {
-            assert_eq!(metric.text(value, |size| format!("{size} B")), expected);
+            assert_eq!(metric.text(value), expected);
         }
     }
 }

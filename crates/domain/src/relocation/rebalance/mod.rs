@@ -12,10 +12,10 @@ pub use self::figures::{Measurements, SETTLED_MS};
 use self::rules::Rules;
 use self::search::{Limits, Measure, Uneven, Usage};
 use crate::group::Group;
-use crate::group::usage::size_text;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::tenant::Tenant;
+use crate::text::bytes_from_mib;
 use crate::values::Name;
 
 /// The scope and limits of a rebalance.
@@ -166,7 +166,7 @@ fn balance(figures: &Figures<'_>) -> Balance {
 
 fn reason(from: &(&Group, Balance), to: &(&Group, Balance), measure: Measure, usage: Usage) -> String {
     let moved = match measure {
-        Measure::Size => size_text(usage.bytes),
+        Measure::Size => bytes_from_mib(usage.bytes),
         Measure::Load => percent(usage.load_ms),
     };
     let region = match from.0.region == to.0.region {
@@ -190,11 +190,11 @@ fn comparison(high: &(&Group, Balance), low: &(&Group, Balance), measure: Measur
     };
     let describe = |(group, balance): &(&Group, Balance)| {
         let amount = match measure {
-            Measure::Size => size_text(balance.after.usage.bytes),
+            Measure::Size => bytes_from_mib(balance.after.usage.bytes),
             Measure::Load => percent(balance.after.usage.load_ms),
         };
         match balance.disk_bytes.filter(|_| disks_differ) {
-            Some(disk) => format!("{} {verb} {amount} on a disk of {}", group.name, size_text(disk)),
+            Some(disk) => format!("{} {verb} {amount} on a disk of {}", group.name, bytes_from_mib(disk)),
             None => format!("{} {verb} {amount}", group.name),
         }
     };

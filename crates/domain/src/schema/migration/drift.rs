@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::migrate::is_in_use;
-use super::{clip, versions};
+use super::versions;
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
@@ -14,6 +14,7 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::{Channel, Migration, Push};
+use crate::text::clip;
 use crate::values::Name;
 
 /// The maximum number of differences that are stored for one tenant.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HalfApplied, clip, data_loss, mark, new_versions, rollout, versions};
+use super::{HalfApplied, data_loss, mark, new_versions, rollout, versions};
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, RolloutId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
@@ -18,6 +18,7 @@ use crate::schema::migration::version_names;
 use crate::stream::cdc;
 use crate::tenant::readiness::Cause;
 use crate::tenant::{self, Tenant};
+use crate::text::clip;
 use crate::values::Name;
 
 /// The reason code of a failure that left a file half-applied.

@@ -296,7 +296,3 @@ impl Migrations {
         self.drift_requests.remove(tenant);
     }
 }
-
-fn clip(text: &str, bytes_max: usize) -> String {
-    text[..text.floor_char_boundary(bytes_max)].to_owned()
-}

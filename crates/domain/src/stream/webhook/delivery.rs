@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{Event, EventLog};
 use crate::backoff;
 use crate::ids::Stamp;
-use crate::machine::operation::clip;
+use crate::machine::operation::clip_line;
 
 /// The backoff after one failure. It doubles with each further failure.
 const FIRST_PAUSE_MS: u64 = 1_000;
@@ -166,7 +166,7 @@ impl Delivery {
 
     fn fail(&mut self, error: &str, now: Stamp) {
         let since = self.progress.failing.as_ref().map_or(now, |failing| failing.since);
-        let error = clip(error);
+        let error = clip_line(error);
         self.progress.failing = Some(Failing { since, error });
     }
 

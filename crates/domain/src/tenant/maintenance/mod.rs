@@ -23,6 +23,7 @@ use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::schema::migration::migrate::LockLimits;
+use crate::text::clip;
 
 /// The maximum number of tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
@@ -130,13 +131,18 @@ impl Job {
         let mut words = vec![self.kind.as_str()];
         words.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag));
         words.extend(self.tables.iter().flat_map(|table| ["--table", table.as_str()]));
-        clip(&words.join(" "))
+        clip(&words.join(" "), DETAIL_BYTES_MAX)
     }
 }
 
 impl TenantResult {
     pub fn new(outcome: Outcome, code: &str, detail: &str) -> TenantResult {
-        TenantResult { outcome, operation: None, code: code.to_owned(), detail: clip(detail) }
+        TenantResult {
+            outcome,
+            operation: None,
+            code: code.to_owned(),
+            detail: clip(detail, DETAIL_BYTES_MAX),
+        }
     }
 
     fn cancelled() -> TenantResult {
@@ -177,7 +183,8 @@ impl Run {
 
     fn record(&mut self, tenant: &TenantId, mut result: TenantResult) {
         if let Some(warning) = self.warnings.remove(tenant) {
-            result.detail = clip(format!("{warning}; {}", result.detail).trim_end_matches("; "));
+            let both = format!("{warning}; {}", result.detail);
+            result.detail = clip(both.trim_end_matches("; "), DETAIL_BYTES_MAX);
         }
         self.waiting.remove(tenant);
         self.running.remove(tenant);
@@ -247,8 +254,4 @@ pub(crate) fn cancel_restored(state: &mut State, at: Stamp) {
 
 fn is_zero(number: &u32) -> bool {
     *number == 0
-}
-
-fn clip(text: &str) -> String {
-    text[..text.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned()
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Job, Outcome, Run, TenantResult, clip, command, edit};
+use super::{DETAIL_BYTES_MAX, Job, Outcome, Run, TenantResult, command, edit};
 use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
 use crate::machine::frozen_text::WARNING;
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
@@ -11,6 +11,7 @@ use crate::machine::operation::{
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::text::clip;
 
 /// The most invalid indexes that a database may have before a reindex.
 pub const INVALID_INDEXES_MAX: usize = 10_000;
@@ -95,7 +96,7 @@ impl Workflow for Maintain {
             if operation.status != Status::Done {
                 proof.retain(|line| line.starts_with(WARNING));
                 if !proof.is_empty() {
-                    run.warnings.insert(tenant.clone(), clip(&proof.join("; ")));
+                    run.warnings.insert(tenant.clone(), clip(&proof.join("; "), DETAIL_BYTES_MAX));
                 }
             }
             let mut result = match (operation.status, operation.reason.as_str()) {

@@ -10,6 +10,7 @@ use crate::ids::{Epoch, Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Status;
+use crate::text::clip;
 use crate::values::Name;
 
 /// Why a tenant is not ready.
@@ -175,7 +176,7 @@ pub fn delta(
             ProbeOutcome::Not(cause, detail) => (Some(cause), detail),
         };
         let known = tenant.unready.as_ref().map(|unready| unready.cause);
-        let turned = ReadinessChange { tenant: id, cause, detail: clip(&detail) };
+        let turned = ReadinessChange { tenant: id, cause, detail: clip(&detail, DETAIL_BYTES_MAX) };
         (known != cause).then_some(turned)
     });
     let turned: Vec<ReadinessChange> = turned.take(TURNED_MAX).collect();
@@ -208,19 +209,12 @@ pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Ch
         }
         let since = tenant.unready.as_ref().map_or(at, |unready| unready.since);
         state.edit_tenant(&turned.tenant, at, |tenant| {
-            tenant.unready =
-                turned.cause.map(|cause| Box::new(Unready { since, cause, detail: clip(&turned.detail) }));
+            tenant.unready = turned.cause.map(|cause| {
+                Box::new(Unready { since, cause, detail: clip(&turned.detail, DETAIL_BYTES_MAX) })
+            });
             Ok(())
         })?;
         change = Change::group(&group);
     }
     Ok(change)
-}
-
-fn clip(text: &str) -> String {
-    let mut end = text.len().min(DETAIL_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
 }

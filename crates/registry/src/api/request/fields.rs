@@ -85,7 +85,7 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     let mut shown = value.to_string();
     // Never truncate a policy, because the approver must read all of it. A policy has its own size limit.
     if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {
-        let end = (0..=SHOWN_BYTES_MAX).rev().find(|at| shown.is_char_boundary(*at)).unwrap_or(0);
+        let end = shown.floor_char_boundary(SHOWN_BYTES_MAX);
         shown = format!("{} ... ({} more bytes are not shown)", &shown[..end], shown.len() - end);
     }
     let reason = value["reason"].as_str().unwrap_or_default().to_owned();

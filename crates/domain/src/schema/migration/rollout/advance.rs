@@ -9,7 +9,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::data_loss::DATA_LOSS;
 use crate::schema::migration::migrate::{self, HALF_APPLIED, Migrate};
-use crate::schema::migration::{clip, versions};
+use crate::schema::migration::versions;
+use crate::text::clip;
 
 /// The failure code of a migration that could not start.
 const REFUSED: &str = "NOT_POSSIBLE_ANY_MORE";

@@ -4,7 +4,7 @@ use super::{Rollout, Stage, Status};
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::TenantId;
 use crate::machine::state::State;
-use crate::schema::migration::clip;
+use crate::text::clip;
 
 const CAUSE_BYTES_MAX: usize = 300;
 

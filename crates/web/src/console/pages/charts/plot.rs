@@ -89,9 +89,9 @@ mod tests {
             (Metric::Connections, 20.0, "20"),
             (Metric::Connections, 51.0, "100"),
             (Metric::Lag, 0.3, "500 ms"),
-            (Metric::Size, 9_000.0, "16384"),
+            (Metric::Size, 9_000.0, "16.0 KiB"),
         ] {
-            assert_eq!(metric.text(top(metric, peak), |size| size.to_string()), expected);
+            assert_eq!(metric.text(top(metric, peak)), expected);
         }
     }
 }

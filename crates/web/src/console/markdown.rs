@@ -1,13 +1,12 @@
-//! Renders the subset of Markdown used in the runbooks: headings, paragraphs, flat lists, tables, code, bold text and
-//! links.
-//!
-//! Anything else, including HTML, is shown as text.
+//! Renders Markdown with the console's components. HTML in a document is shown as text, and an image as its
+//! description.
 
 use askama::Template;
+use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
 
 use super::markup::{self, Markup, text};
 
-/// A function that renders a link. It receives the link's target and label exactly as they are written in the document.
+/// A function that renders a link. It receives the link's target, and its label with code in backticks.
 pub type Linker<'a> = &'a dyn Fn(&str, &str) -> Markup;
 
 #[derive(Template)]
@@ -33,60 +32,67 @@ fn element_with(tag: &'static str, name: &'static str, value: &str, parts: Vec<M
 
 /// Renders a document, omits its top-level heading, and marks the result as English.
 pub fn render(document: &str, link: Linker<'_>) -> Markup {
-    let mut lines = document.lines().map(str::trim_end).peekable();
-    let mut blocks = Vec::new();
-    while let Some(line) = lines.next() {
-        let start = line.trim_start();
-        if start.is_empty() || line.starts_with("# ") {
-            continue;
-        }
-        let mut following = |belongs: &dyn Fn(&str) -> bool| -> Vec<&str> {
-            std::iter::from_fn(|| lines.next_if(|next| belongs(next.trim_start()))).collect()
-        };
-        blocks.push(if start.starts_with("```") {
-            let indent = &line[..line.len() - start.len()];
-            let code = following(&|next| !next.starts_with("```"));
-            let code: Vec<&str> = code.iter().map(|line| line.strip_prefix(indent).unwrap_or(line)).collect();
-            let block = element("pre", vec![text(code.join("\n"))]);
-            lines.next();
-            block
-        } else if start.starts_with("##") {
-            let title = start.trim_start_matches(['#', ' ']);
-            let tag = if start.starts_with("###") { "h3" } else { "h2" };
-            element_with(tag, "id", &anchor(title), inline(title, link))
-        } else if start.starts_with('|') {
-            table(start, &following(&|next| next.starts_with('|')), link)
-        } else if let Some((number, _)) = list_item(start) {
-            let is_sibling =
-                |next: &str| list_item(next).is_some_and(|(other, _)| other.is_some() == number.is_some());
-            let all = [vec![start], following(&is_sibling)].concat();
-            let items = all.iter().filter_map(|line| list_item(line.trim_start()));
-            let items = items.map(|(_, item)| element("li", inline(item, link))).collect();
-            match number {
-                Some(number) => element_with("ol", "start", number, items),
-                None => element("ul", items),
-            }
-        } else {
-            let is_prose = |next: &str| {
-                !next.is_empty()
-                    && !next.starts_with(['#', '|'])
-                    && !next.starts_with("```")
-                    && list_item(next).is_none()
-            };
-            let all = [vec![start], following(&is_prose)].concat();
-            element("p", inline(&all.join(" "), link))
-        });
-    }
-    element_with("article", "lang", "en", blocks)
+    let nodes = tree(&mut Parser::new_ext(document, Options::ENABLE_TABLES));
+    element_with("article", "lang", "en", render_all(&nodes, link))
 }
 
-/// Parses a list item into its number and its text. A bulleted item has no number.
-fn list_item(line: &str) -> Option<(Option<&str>, &str)> {
-    if let Some(item) = line.strip_prefix("- ") {
-        return Some((None, item));
+/// An event of the parser. Only a start tag has children.
+struct Node<'a> {
+    event: Event<'a>,
+    children: Vec<Node<'a>>,
+}
+
+/// Reads nodes up to the end of the tag that contains them, or of the document.
+fn tree<'a>(parser: &mut Parser<'a>) -> Vec<Node<'a>> {
+    let mut nodes = Vec::new();
+    loop {
+        match parser.next() {
+            None | Some(Event::End(_)) => return nodes,
+            Some(event @ Event::Start(_)) => nodes.push(Node { event, children: tree(parser) }),
+            Some(event) => nodes.push(Node { event, children: Vec::new() }),
+        }
     }
-    let (number, item) = line.split_once(". ")?;
-    number.parse::<u8>().is_ok().then_some((Some(number), item))
+}
+
+fn render_all(nodes: &[Node<'_>], link: Linker<'_>) -> Vec<Markup> {
+    nodes.iter().map(|node| render_node(node, link)).collect()
+}
+
+fn render_node(node: &Node<'_>, link: Linker<'_>) -> Markup {
+    let tag = match &node.event {
+        Event::Start(tag) => tag,
+        Event::Code(code) => return markup::code(code),
+        _ => return text(text_of(node)),
+    };
+    let parts = || render_all(&node.children, link);
+    match tag {
+        Tag::Heading { level: HeadingLevel::H1, .. } => markup::nothing(),
+        Tag::Heading { level, .. } => {
+            let name = if *level == HeadingLevel::H2 { "h2" } else { "h3" };
+            element_with(name, "id", &anchor(&text_of(node)), parts())
+        }
+        Tag::Paragraph | Tag::HtmlBlock => element("p", parts()),
+        Tag::BlockQuote(_) => element("blockquote", parts()),
+        Tag::CodeBlock(_) => element("pre", vec![text(text_of(node).trim_end())]),
+        Tag::List(Some(start)) => element_with("ol", "start", &start.to_string(), parts()),
+        Tag::List(None) => element("ul", parts()),
+        Tag::Item => element("li", parts()),
+        Tag::Table(_) => table(&node.children, link),
+        Tag::Strong => element("strong", parts()),
+        Tag::Emphasis => element("em", parts()),
+        Tag::Link { dest_url, .. } => link(dest_url, &text_of(node)),
+        _ => element("span", parts()),
+    }
+}
+
+/// A node's text without formatting, except that code is in backticks.
+fn text_of(node: &Node<'_>) -> String {
+    match &node.event {
+        Event::Text(value) | Event::Html(value) | Event::InlineHtml(value) => value.to_string(),
+        Event::Code(code) => format!("`{code}`"),
+        Event::SoftBreak | Event::HardBreak => " ".to_owned(),
+        _ => node.children.iter().map(text_of).collect(),
+    }
 }
 
 /// A heading's id, as GitHub derives it.
@@ -95,48 +101,11 @@ fn anchor(title: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Renders a table. The first of `rows` is the separator line below the headings, and is skipped.
-fn table(headings: &str, rows: &[&str], link: Linker<'_>) -> Markup {
-    let row = |line: &&str| {
-        let cells = cells(line).into_iter();
-        cells.map(|cell| element("span", inline(&cell, link))).collect()
-    };
-    let headings = cells(headings).into_iter().map(|cell| cell.replace('`', ""));
-    markup::table_of(headings.collect(), rows.iter().skip(1).map(row).collect())
-}
-
-fn cells(line: &str) -> Vec<String> {
-    // `\|` is a literal `|` inside a cell. Replace it with NUL while the line is split into cells.
-    let line = line.replace("\\|", "\0");
-    let cells = line.trim().trim_matches('|').split('|');
-    cells.map(|cell| cell.trim().replace('\0', "|")).collect()
-}
-
-fn inline(mut rest: &str, link: Linker<'_>) -> Vec<Markup> {
-    let mut parts = Vec::new();
-    while let Some(at) = rest.find(['`', '*', '[']) {
-        let (before, from) = rest.split_at(at);
-        let (part, after) = span(from, link).unwrap_or_else(|| (text(&from[..1]), &from[1..]));
-        parts.extend([text(before), part]);
-        rest = after;
-    }
-    parts.push(text(rest));
-    parts
-}
-
-/// Renders the code span, bold text or link at the start of `from`. Also returns the rest of `from`.
-fn span<'a>(from: &'a str, link: Linker<'_>) -> Option<(Markup, &'a str)> {
-    if let Some(inner) = from.strip_prefix('`') {
-        let (code, after) = inner.split_once('`')?;
-        return Some((markup::code(code), after));
-    }
-    if let Some(inner) = from.strip_prefix("**") {
-        let (bold, after) = inner.split_once("**")?;
-        return Some((element("strong", inline(bold, link)), after));
-    }
-    let (label, after) = from.strip_prefix('[')?.split_once(']')?;
-    let (target, after) = after.strip_prefix('(')?.split_once(')')?;
-    Some((link(target, label), after))
+/// Renders a table. The first of `rows` has the headings.
+fn table(rows: &[Node<'_>], link: Linker<'_>) -> Markup {
+    let Some((head, body)) = rows.split_first() else { return markup::nothing() };
+    let headings = head.children.iter().map(|cell| text_of(cell).replace('`', ""));
+    markup::table_of(headings.collect(), body.iter().map(|row| render_all(&row.children, link)).collect())
 }
 
 #[cfg(test)]
@@ -153,10 +122,7 @@ mod tests {
                 r#"<h2 id="resolved-when">Resolved when</h2><h3 id="a-tenants">"#,
             ),
             ("```sh\na *\n\n# b\n```\nc", "<pre>a *\n\n# b</pre><p>c</p>"),
-            (
-                "1. a\n   ```\n   b\n   ```\n2. c",
-                r#"<ol start="1"><li>a</li></ol><pre>b</pre><ol start="2">"#,
-            ),
+            ("1. a\n   ```\n   b\n   ```\n2. c", r#"<ol start="1"><li>a<pre>b</pre></li><li>c</li></ol>"#),
             (
                 "Do:\n- a\n- **b `c`**.",
                 r#"<p>Do:</p><ul><li>a</li><li><strong>b <code class="value">c</code></strong>.</li></ul>"#,
@@ -164,6 +130,9 @@ mod tests {
             ("([`a`](b)), [c] * ẫ `", r#"<p>(<a class="link" href="/b">`a`</a>), [c] * ẫ `</p>"#),
             ("| A | B |\n|---|---|\n| | a \\| b |", r#"<td data-label="B"><div><span>a | b</span>"#),
             ("<img src=x>", "<p>&#60;img src=x&#62;</p>"),
+            ("a <b id=x>c</b>", "<p>a &#60;b id=x&#62;c&#60;/b&#62;</p>"),
+            ("![a](https://example.org/a.png)", "<p><span>a</span></p>"),
+            ("[a](/example.org) [b](javascript:c)", r#"<p>a <a class="link" href="/javascript:c">b</a></p>"#),
         ] {
             let html = render(document, &link).to_string();
             assert!(html.contains(expected), "{document:?}: {html}");

@@ -8,35 +8,59 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::backup::differences::{Differences, key};
 use crate::error::Error;
-use crate::server::adopted::with_this_tenant;
+use crate::server::adopted::THIS_TENANT;
 
-pub(crate) const DEFINITIONS: &str = include_str!("definitions.sql");
-/// The part of [`DEFINITIONS`] that lists the objects to skip.
-const EXTENSION_MEMBERS: &str = "SELECT classid, objid FROM pg_depend WHERE deptype = 'e'";
+/// What the hashes leave out. A backup stores only hashes that were read with the default.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Ignored {
+    /// The identity columns that partitions inherit since PostgreSQL 17.
+    pub as_before_17: bool,
+    /// `NULLS NOT DISTINCT`, which older catalogs lack.
+    pub as_before_15: bool,
+    /// SQL-standard function bodies, which older catalogs lack.
+    pub as_before_14: bool,
+    /// The properties that are expected to differ while a database is being copied online.
+    pub is_move: bool,
+    /// Owners and the roles of policies, which an import replaces with the tenant's roles.
+    pub is_import: bool,
+}
+
+impl Ignored {
+    /// For both sides of a move or an import, whose source has this major version.
+    pub(crate) fn by_move(from: u32, is_import: bool) -> Ignored {
+        Ignored {
+            as_before_17: from < 17,
+            as_before_15: from < 15,
+            as_before_14: from < 14,
+            is_move: true,
+            is_import,
+        }
+    }
+}
 
 /// Reads the definitions, in a session of the dump role. Set `as_before_17` if the result will be compared with
 /// definitions from a server older than PostgreSQL 17.
 pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<Definition>, Error> {
-    read_edited(session, as_before_17, &[]).await
+    read_without(session, Ignored { as_before_17, ..Ignored::default() }, &[]).await
 }
 
-/// Like [`read`], without the relations that have these OIDs.
-pub(super) async fn read_without(session: &mut PgConnection, oids: &[i64]) -> Result<Vec<Definition>, Error> {
-    let more = oids.iter().map(|oid| format!(" UNION ALL SELECT 'pg_class'::regclass::oid, {oid}::oid"));
-    let skipped: String = [EXTENSION_MEMBERS.to_owned()].into_iter().chain(more).collect();
-    read_edited(session, false, &[(EXTENSION_MEMBERS, skipped.as_str())]).await
-}
-
-/// Like [`read`], but first edits the query's text, so that a caller can leave some details out of the hashes. Each
-/// pair in `edits` is a text and its replacement. Hashes that an edit has changed must not be stored.
-pub(crate) async fn read_edited(
+/// Like [`read`], without the `ignored` properties, and without the relations that have these OIDs.
+pub(crate) async fn read_without(
     session: &mut PgConnection,
-    as_before_17: bool,
-    edits: &[(&str, &str)],
+    ignored: Ignored,
+    oids: &[i64],
 ) -> Result<Vec<Definition>, Error> {
-    let edit = |sql: String, (from, to): &(&str, &str)| sql.replace(from, to);
-    let sql = edits.iter().fold(DEFINITIONS.replace("{column_order}", COLUMN_ORDER), edit);
-    let query = sqlx::query_as(AssertSqlSafe(with_this_tenant(&sql))).bind(as_before_17);
+    let sql = format!(
+        include_str!("definitions.sql"),
+        as_before_17 = ignored.as_before_17,
+        is_move = ignored.is_move,
+        is_import = ignored.is_import,
+        group_role = if ignored.is_import { "NULL::text" } else { THIS_TENANT },
+        nulls_not_distinct = if ignored.as_before_15 { "false" } else { "i.indnullsnotdistinct" },
+        sql_body = if ignored.as_before_14 { "''" } else { "pg_get_function_sqlbody(f.oid)" },
+        column_order = COLUMN_ORDER,
+    );
+    let query = sqlx::query_as(AssertSqlSafe(sql)).bind(oids);
     let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
     let definition = |(name, structure, text)| Definition { name, structure, text };
     Ok(rows.into_iter().map(definition).collect())

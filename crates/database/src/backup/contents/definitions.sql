@@ -6,13 +6,19 @@
 --
 -- Stored backups hold these hashes: see `contents::VERSION` before you change what goes into one. Where a dump loses a
 -- detail that has no effect, the query reports what a restore will create. A restored database's hashes stay the same.
+--
+-- This file is a format string: definitions.rs names its parts. A move's hashes are not stored. They ignore what the
+-- move changes or copies later, and what depends on the version of PostgreSQL.
 WITH members AS (
     SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
+    -- The relations that a backup leaves out are skipped like the members of an extension.
+    UNION ALL SELECT 'pg_class'::regclass::oid, unnest($1::bigint[])::oid
 ), schemas AS (
     SELECT tableoid, oid, nspname FROM pg_namespace
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent') AND NOT starts_with(nspname, 'pg_')
+        AND NOT ({is_move} AND nspname = '_reeve_move')
 ), group_roles AS (
-    SELECT oid FROM pg_roles WHERE rolname = (SELECT {this_tenant})
+    SELECT oid FROM pg_roles WHERE rolname = (SELECT {group_role})
 ), relations AS (
     SELECT c.*, c.oid::regclass::text AS name,
         -- A dump omits a replica identity whose index was dropped.
@@ -34,12 +40,12 @@ WITH members AS (
 ), columns AS (
     SELECT a.attrelid,
         string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
-            -- Since PostgreSQL 17, a partition inherits identity columns. Ignore them if the source was older, which
-            -- the parameter indicates.
-            CASE WHEN $1::boolean AND current_setting('server_version_num')::integer >= 170000
+            -- Since PostgreSQL 17, a partition inherits identity columns. Ignore them if the source was older.
+            CASE WHEN {as_before_17} AND current_setting('server_version_num')::integer >= 170000
                 AND a.attrelid IN (SELECT oid FROM relations WHERE relispartition) THEN '' ELSE a.attidentity::text END,
             a.attgenerated, e.expression IS NOT NULL,
-            nullif(a.attcollation, 0)::regcollation, u.names), ', ' ORDER BY a.attname) AS structure,
+            nullif(a.attcollation, 0)::regcollation,
+            CASE WHEN NOT {is_move} OR a.attgenerated = '' THEN u.names END), ', ' ORDER BY a.attname) AS structure,
         string_agg(e.expression, ', ' ORDER BY a.attname) AS text,
         array_agg(a.attname ORDER BY a.attnum)::text AS names
     FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
@@ -66,9 +72,9 @@ WITH members AS (
             WHEN 'c' THEN 'type ' ELSE 'table ' END || r.name,
         concat_ws('|', r.relkind, c.structure, CASE WHEN r.oid NOT IN (SELECT inhrelid FROM pg_inherits) THEN c.names END,
             r.relrowsecurity, r.relforcerowsecurity,
-            CASE WHEN r.relkind = 'r' THEN concat(r.relpersistence, r.replica_identity) END,
+            CASE WHEN r.relkind = 'r' THEN concat(r.relpersistence, CASE WHEN NOT {is_move} THEN r.replica_identity END) END,
             -- Who owns a materialized view depends on the version of PostgreSQL.
-            CASE WHEN r.relkind = 'm' THEN r.relispopulated ELSE r.relowner IN (TABLE group_roles) END,
+            CASE WHEN r.relkind = 'm' THEN r.relispopulated OR {is_move} ELSE r.relowner IN (TABLE group_roles) END,
             CASE WHEN r.relkind = 'v' THEN ARRAY(SELECT replace(o, '''', '') COLLATE "C" FROM unnest(r.reloptions) o ORDER BY 1) END,
             ARRAY(SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = r.oid ORDER BY inhseqno)::text[],
             (SELECT options FROM sequences WHERE seqrelid = r.oid)),
@@ -96,7 +102,7 @@ WITH members AS (
     UNION ALL
     -- Invalid indexes are skipped, because a dump omits them. A failed CREATE INDEX CONCURRENTLY leaves one behind.
     SELECT 'pg_class'::regclass::oid, i.indexrelid, 'index ' || i.indexrelid::regclass::text,
-        concat_ws('|', r.name, i.indisunique, i.indnullsnotdistinct, i.indpred IS NULL, i.indnkeyatts,
+        concat_ws('|', r.name, i.indisunique, {nulls_not_distinct}, i.indpred IS NULL, i.indnkeyatts,
             ARRAY(SELECT a.attname FROM unnest(i.indkey::int2[]) WITH ORDINALITY AS k (number, place)
                 LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (r.oid, k.number) ORDER BY k.place)),
         pg_get_indexdef(i.indexrelid)
@@ -107,6 +113,7 @@ WITH members AS (
     SELECT t.tableoid, t.oid, format('trigger %I on %s', t.tgname, r.name),
         concat_ws('|', t.tgtype, t.tgenabled, t.tgdeferrable, t.tginitdeferred, t.tgargs), pg_get_triggerdef(t.oid)
     FROM relations r JOIN pg_trigger t ON t.tgrelid = r.oid WHERE NOT t.tgisinternal
+        AND NOT ({is_move} AND t.tgparentid <> 0)
         -- No dump has the triggers on an adopted database's history table.
         AND t.tgname NOT IN ('reeve_act_as_owner', 'reeve_share_grants')
         -- Skip the triggers that the agent adds for a freeze or a quota. See agent_schema.rs.
@@ -118,7 +125,8 @@ WITH members AS (
     FROM relations r JOIN pg_rewrite w ON w.ev_class = r.oid WHERE w.rulename <> '_RETURN'
     UNION ALL
     SELECT p.tableoid, p.oid, format('policy %I on %s', p.polname, r.name),
-        concat(p.polcmd, p.polpermissive, ARRAY(SELECT DISTINCT unnest(p.polroles)::regrole::text COLLATE "C" ORDER BY 1)),
+        concat(p.polcmd, p.polpermissive,
+            CASE WHEN NOT {is_import} THEN ARRAY(SELECT DISTINCT unnest(p.polroles)::regrole::text COLLATE "C" ORDER BY 1) END),
         concat(pg_get_expr(p.polqual, r.oid), '|', pg_get_expr(p.polwithcheck, r.oid))
     FROM relations r JOIN pg_policy p ON p.polrelid = r.oid
     UNION ALL
@@ -127,7 +135,7 @@ WITH members AS (
         concat_ws('|', f.provolatile, f.prosecdef, f.proisstrict, f.proretset, format_type(f.prorettype, NULL), f.proargnames,
             f.proargmodes, f.proowner IN (TABLE group_roles), f.prosrc, translate(lower(f.proconfig::text), ' \', ''),
             (SELECT concat(aggtransfn, aggfinalfn, agginitval) FROM pg_aggregate WHERE aggfnoid = f.oid)),
-        concat(pg_get_function_arguments(f.oid), '|', pg_get_function_sqlbody(f.oid))
+        concat(pg_get_function_arguments(f.oid), '|', {sql_body})
     FROM pg_proc f WHERE f.pronamespace IN (SELECT oid FROM schemas)
         -- PostgreSQL makes the constructors of a range type itself.
         AND f.prosrc !~ '^(multi)?range_constructor[0-3]$'
@@ -144,6 +152,7 @@ WITH members AS (
     UNION ALL
     SELECT tableoid, oid, format('cast (%s AS %s)', castsource::regtype, casttarget::regtype), concat(castcontext, castmethod), ''
     FROM pg_cast WHERE oid >= 16384
+        AND NOT ({is_move} AND (tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i'))
     UNION ALL
     SELECT tableoid, oid, 'collation ' || oid::regcollation::text, concat(collprovider, collisdeterministic), ''
     FROM pg_collation WHERE collnamespace IN (SELECT oid FROM schemas)
@@ -154,9 +163,9 @@ WITH members AS (
     FROM pg_ts_config c WHERE c.cfgnamespace IN (SELECT oid FROM schemas)
 )
 SELECT o.name::text,
-    left(encode(sha256(convert_to(regexp_replace(concat(o.structure, '|', u.names), '["\\]|t_[0-9a-f]{12}', '', 'g'), 'UTF8')), 'hex'), 16),
+    left(encode(sha256(convert_to(regexp_replace(concat(o.structure, '|', u.names), '["\\]|t_[0-9a-f]{{12}}', '', 'g'), 'UTF8')), 'hex'), 16),
     left(encode(sha256(convert_to(regexp_replace(concat(o.text),
-        '::("[^"]*"|[\w.])+( varying| precision| with(out)? time zone)?(\[\])*| AS ("[^"]*"|\w+)|[()''"\s]|t_[0-9a-f]{12}', '', 'g'),
+        '::("[^"]*"|[\w.])+( varying| precision| with(out)? time zone)?(\[\])*| AS ("[^"]*"|\w+)|[()''"\s]|t_[0-9a-f]{{12}}', '', 'g'),
         'UTF8')), 'hex'), 16)
 FROM objects o LEFT JOIN uses u ON (u.classid, u.objid) = (o.class, o.id)
 WHERE o.class IS NULL OR NOT EXISTS (SELECT FROM members m WHERE (m.classid, m.objid) = (o.class, o.id))

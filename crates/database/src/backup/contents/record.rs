@@ -16,11 +16,12 @@ use reeve_storage::backup::{Contents, Digest, RowSet, Table};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::process::ChildStdout;
 
+use super::VERSION;
+use super::definitions::{self, Ignored};
 use super::hash::{LargeObject, Sum};
 use super::large_tables::LargeTables;
 use super::output::{Output, PIECE_BYTES};
 use super::relations::{self, Relation, column_list};
-use super::{VERSION, definitions};
 use crate::backup::archive::{self, AddedRows, Archive, Block, Entry};
 use crate::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
 use crate::error::Error;
@@ -50,8 +51,9 @@ pub async fn dump(
         // If pg_dump failed, report its error. An error from reading its output would only be a symptom.
         pg_dump.wait().await.map_err(dump_failed).and(recorded)
     };
-    let (mut recorded, definitions) =
-        tokio::try_join!(dumping, definitions::read_without(&mut snapshot.session, &snapshot.left_out.oids))?;
+    let reading =
+        definitions::read_without(&mut snapshot.session, Ignored::default(), &snapshot.left_out.oids);
+    let (mut recorded, definitions) = tokio::try_join!(dumping, reading)?;
     for (id, index, leaf) in std::mem::take(&mut recorded.large) {
         let (leaf, output) = (relations[index].leaf(leaf), Output::block(out, id as u32, progress).await?);
         let sum = large.read(snapshot, &leaf, &leaf.columns, true, &output).await?;

@@ -20,7 +20,7 @@ use super::source::Source;
 use super::stream::{Limit, NO_LIMIT, Stream};
 use super::switch::Switch;
 use super::{login, tables};
-use crate::backup::contents::definitions;
+use crate::backup::contents::definitions::{self, Ignored};
 use crate::backup::contents::relations::{self, Relation};
 use crate::backup::differences::{self, Differences, key};
 use crate::cdc::value;
@@ -41,29 +41,6 @@ const DEFINITION_PAUSE: Duration = Duration::from_millis(250);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const WAIT_FOR_LOCKS: &str = "SET lock_timeout = '5s'";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-
-/// Text replacements for the query that reads the object definitions. They make the query ignore properties that are
-/// expected to differ. A move changes some of these properties and copies others later. The rest depend on the
-/// PostgreSQL version.
-const ALWAYS: [(&str, &str); 6] = [
-    ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
-    ("concat(r.relpersistence, r.replica_identity)", "r.relpersistence::text"),
-    ("THEN r.relispopulated", "THEN true"),
-    ("WHERE NOT t.tgisinternal", "WHERE NOT t.tgisinternal AND t.tgparentid = 0"),
-    ("::regcollation, u.names)", "::regcollation, CASE WHEN a.attgenerated = '' THEN u.names END)"),
-    (
-        "FROM pg_cast WHERE oid >= 16384",
-        "FROM pg_cast WHERE oid >= 16384 AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i')",
-    ),
-];
-/// Further replacements for an import. They make the query ignore object owners and the roles in row security
-/// policies, because an import replaces both with the tenant's roles.
-const OF_IMPORT: [(&str, &str); 2] = [
-    ("WHERE rolname = (SELECT {this_tenant})", "WHERE false"),
-    ("unnest(p.polroles)::regrole::text", "''::text"),
-];
-const BEFORE_15: (&str, &str) = ("i.indnullsnotdistinct", "false");
-const BEFORE_14: (&str, &str) = ("pg_get_function_sqlbody(f.oid)", "''");
 
 /// The same table on the source and on the target. A partitioned table includes its partitions.
 struct Pair {
@@ -163,22 +140,19 @@ async fn compare_definitions(
 ) -> Result<usize, Error> {
     let versions = [bugs::version(source).await?, bugs::version(target).await?];
     let from = definitions::major(&versions[0]).unwrap_or_default();
-    let mut edits = ALWAYS.to_vec();
+    let ignored = Ignored::by_move(from, is_import);
     if is_import {
-        edits.extend(OF_IMPORT);
         let what = "owners, privileges and the roles of policies, which an import replaces";
         differences.unchecked.push(what.to_owned());
     }
-    edits.extend((from < 15).then_some(BEFORE_15));
-    edits.extend((from < 14).then_some(BEFORE_14));
-    let found = definitions::read_edited(target, from < 17, &edits).await?;
+    let found = definitions::read_without(target, ignored, &[]).await?;
     // The query locks many tables, so use a short timeout and retry. A longer wait could cause a deadlock, in which
     // PostgreSQL might cancel the tenant's statement.
     execute(source, "SET lock_timeout = '100ms'").await?;
     let mut tries = 0;
     let expected = loop {
         tries += 1;
-        match definitions::read_edited(source, from < 17, &edits).await {
+        match definitions::read_without(source, ignored, &[]).await {
             Ok(expected) => break expected,
             Err(error) if error.code() == LOCK_NOT_AVAILABLE && tries < DEFINITION_TRIES => {}
             Err(error) => return Err(error.of("cannot read the source's definitions")),
@@ -258,16 +232,4 @@ async fn open_snapshots<S: Switch>(
     monitor.reporter.wait_for("");
     monitor.catch_up(stream, Limit::Before(position)).await?;
     execute(target, format!("{BEGIN}; SELECT")).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_edit_matches_the_query_exactly_once() {
-        for (part, _) in ALWAYS.into_iter().chain(OF_IMPORT).chain([BEFORE_15, BEFORE_14]) {
-            assert_eq!(definitions::DEFINITIONS.matches(part).count(), 1, "{part}");
-        }
-    }
 }

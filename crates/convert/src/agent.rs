@@ -1,7 +1,6 @@
 //! Converts the messages between the registry and agents.
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
@@ -72,7 +71,7 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
         name: from.goal.as_str().to_owned(),
         group: from.group.to_string(),
         epoch: from.epoch.0,
-        timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
+        timeout: Some(time::millis(from.timeout_ms)),
         tenant: Some(tenant),
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,

@@ -1,7 +1,5 @@
 //! Converts backup stores, policies and the backup catalog to and from protobuf messages.
 
-use std::time::Duration;
-
 use reeve_domain::backup::restore::Point;
 use reeve_domain::backup::retention::{self, KeptAs};
 use reeve_domain::backup::store::{self, S3};
@@ -58,18 +56,14 @@ pub fn s3_options(from: &S3) -> v1::S3Options {
 /// A policy, with every field set.
 pub fn policy(from: Policy) -> v1::BackupPolicy {
     v1::BackupPolicy {
-        every: Some(millis(from.every_ms)),
+        every: Some(time::millis(from.every_ms)),
         daily: Some(from.daily),
         weekly: Some(from.weekly),
         monthly: Some(from.monthly),
         yearly: Some(from.yearly),
-        drill_every: Some(millis(from.drill_every_ms)),
-        keep_replaced: Some(millis(from.keep_replaced_ms)),
+        drill_every: Some(time::millis(from.drill_every_ms)),
+        keep_replaced: Some(time::millis(from.keep_replaced_ms)),
     }
-}
-
-fn millis(ms: u64) -> prost_types::Duration {
-    time::duration(Duration::from_millis(ms))
 }
 
 /// Parses a request to update a backup policy.
@@ -219,7 +213,7 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
         last_drill: catalog.drill.as_ref().map(|drill| v1::Drill {
             backup_id: drill.backup.to_string(),
             time: Some(time::timestamp(drill.at)),
-            took: drill.error.is_none().then(|| millis(drill.took_ms)),
+            took: drill.error.is_none().then(|| time::millis(drill.took_ms)),
             error: drill.error.clone().unwrap_or_default(),
         }),
         replaced: replaced.collect(),

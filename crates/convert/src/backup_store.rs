@@ -1,7 +1,6 @@
 //! Converts the protobuf messages about checking a backup store and about copying one store to another.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use reeve_domain::backup::store::check::{Outcome, Verdict};
 use reeve_domain::backup::store::copy::Round;
@@ -37,7 +36,7 @@ pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::Store
         pending_backups: lag.pending_backups,
         pending_archives: lag.pending_archives,
         pending_audit_records: lag.pending_audit_records,
-        behind: Some(time::duration(Duration::from_millis(lag.behind_ms))),
+        behind: Some(time::millis(lag.behind_ms)),
         error: lag.error.unwrap_or_default(),
     })
 }

@@ -1,8 +1,6 @@
 //! Converts a WAL archive's base backups and restore drills to protobuf. Also converts the messages that an agent and
 //! the registry exchange about base backups.
 
-use std::time::Duration;
-
 use reeve_domain::backup::deleted;
 use reeve_domain::backup::wal_archive::bases::{BASES_MAX, Base, Bases, Outcome, Report, Requests};
 use reeve_domain::backup::wal_archive::{self, Archive};
@@ -35,7 +33,7 @@ pub fn archive(state: &State, from: &Archive, sees: &dyn Fn(&TenantId) -> bool) 
         passed_drill: from.drills.passed.as_ref().map(|passed| v1::TimeDrill {
             tenant_slug: slug(&passed.tenant),
             time: Some(time::timestamp(passed.at)),
-            duration: Some(time::duration(Duration::from_millis(passed.took_ms))),
+            duration: Some(time::millis(passed.took_ms)),
             data_time: Some(time::timestamp(passed.data_time)),
             error: String::new(),
         }),

@@ -72,8 +72,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             state: member_state(state, group, member, is_current) as i32,
             endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
             postgres_version: member.facts.postgres_version.clone(),
-            last_seen: seen
-                .map(|s| time::duration(std::time::Duration::from_millis(now.millis_since(s.seen)))),
+            last_seen: seen.map(|s| time::millis(now.millis_since(s.seen))),
             lag_bytes: seen.filter(|_| is_current).map_or(0, |s| s.lag_bytes),
             zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
             priority: member.priority.map(u32::from),
@@ -91,7 +90,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         epoch: group.epoch.0,
         fenced: group.fenced,
         cordoned: state.cordoned.contains(&group.name),
-        offline_limit: site.map(|site| time::duration(std::time::Duration::from_millis(site.limit_ms))),
+        offline_limit: site.map(|site| time::millis(site.limit_ms)),
         offline_services: site.iter().flat_map(|site| &site.services).map(ToString::to_string).collect(),
         primary: group.primary.to_string(),
         members: members.collect(),
@@ -104,9 +103,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         }),
         features: features::of_group(state, group).into_iter().map(feature).collect(),
         only_zone: policy::only_zone(state, group).map(ToString::to_string).unwrap_or_default(),
-        slow_statement_threshold: state
-            .slow_statement_ms(&group.name)
-            .map(|ms| time::duration(std::time::Duration::from_millis(ms.into()))),
+        slow_statement_threshold: state.slow_statement_ms(&group.name).map(|ms| time::millis(ms.into())),
         automatic_restarts_off: maintenance.is_some_and(|maintenance| maintenance.restarts_off),
         maintenance_window: maintenance
             .and_then(|maintenance| maintenance.window)

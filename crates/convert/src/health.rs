@@ -123,7 +123,7 @@ fn stats_from_wire(wire: v1::DatabaseVitals) -> DatabaseMeasurements {
 
 pub fn vitals(from: &DatabaseMeasurements) -> v1::DatabaseVitals {
     v1::DatabaseVitals {
-        tried_took: from.tried_ms.map(|ms| time::duration(Duration::from_millis(ms))),
+        tried_took: from.tried_ms.map(time::millis),
         connections: from.connections,
         slow_statements: from.slow_statements,
         oldest_transaction: Some(time::duration(Duration::from_secs(from.oldest_transaction_s))),

@@ -49,7 +49,7 @@ pub fn audited(
     v1::Audited {
         agent: agent.to_string(),
         group: group.to_string(),
-        last_round: last.map(|at| time::duration(std::time::Duration::from_millis(now.millis_since(at)))),
+        last_round: last.map(|at| time::millis(now.millis_since(at))),
         open_findings: open.count() as u32,
         not_checked: isolation::not_checked(state, group).iter().map(ToString::to_string).collect(),
     }

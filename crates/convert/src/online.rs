@@ -1,7 +1,6 @@
 //! Converts the options, plans, progress and step inputs of online moves.
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::cluster::version;
@@ -100,10 +99,6 @@ fn switch_mode(field: &str, wire: i32) -> Result<SwitchMode, BadField> {
     }
 }
 
-fn duration(ms: u64) -> prost_types::Duration {
-    time::duration(Duration::from_millis(ms))
-}
-
 fn options(from: Options) -> v1::MoveOptions {
     let switch_mode = match from.switch_mode {
         SwitchMode::Automatic => v1::SwitchMode::Unspecified,
@@ -115,9 +110,9 @@ fn options(from: Options) -> v1::MoveOptions {
         online_only: from.online_only,
         allow_major_upgrade: from.allow_major_upgrade,
         allow_no_pitr: from.allow_no_pitr,
-        max_pause: from.max_pause_ms.map(duration),
+        max_pause: from.max_pause_ms.map(time::millis),
         switch_mode: switch_mode.into(),
-        transaction_wait: from.transaction_wait_ms.map(duration),
+        transaction_wait: from.transaction_wait_ms.map(time::millis),
     }
 }
 
@@ -333,8 +328,8 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         Goal::FollowChanges => Input::FollowChanges(v1::FollowChanges {
             name,
             target: target(state, operation),
-            max_pause: known.options.max_pause_ms.map(duration),
-            transaction_wait: Some(duration(
+            max_pause: known.options.max_pause_ms.map(time::millis),
+            transaction_wait: Some(time::millis(
                 known.options.transaction_wait_ms.unwrap_or(online::TRANSACTION_WAIT_MS),
             )),
             accept_differences: matches!(

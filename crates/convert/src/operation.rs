@@ -1,7 +1,5 @@
 //! Converts operations and their steps.
 
-use std::time::Duration;
-
 use reeve_domain::machine::frozen_text::WARNING;
 use reeve_domain::machine::operation::{
     Kind, Limits, Priority, Progress, SchedulingOptions, Status, Step, StepAssignee, StepState, Task,
@@ -208,6 +206,6 @@ fn step(from: &Step) -> v1::Step {
         end_time: from.ended.map(time::timestamp),
         proof: from.proof.iter().map(|line| stored_text::message(line)).collect(),
         error: from.error.clone(),
-        timeout: Some(time::duration(Duration::from_millis(from.timeout_ms))),
+        timeout: Some(time::millis(from.timeout_ms)),
     }
 }

@@ -127,7 +127,7 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
         (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
             client: operation.actor.clone(),
             target_version: task.target,
-            lock_timeout: Some(time::duration(std::time::Duration::from_millis(task.locks.timeout_ms))),
+            lock_timeout: Some(time::millis(task.locks.timeout_ms)),
             extensions: Vec::new(),
             protect_values: task.protects_values(state),
         }),

@@ -1,8 +1,13 @@
-//! Converts timestamps and durations.
+//! Reads the wall clock, and converts timestamps and durations.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use reeve_types::Stamp;
+
+/// This machine's wall clock.
+pub fn now() -> Stamp {
+    Stamp(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+}
 
 /// Converts a stamp to a protobuf timestamp.
 pub fn timestamp(stamp: Stamp) -> prost_types::Timestamp {
@@ -26,6 +31,11 @@ pub fn from_micros(micros: i64) -> prost_types::Timestamp {
 /// Converts a duration to a protobuf duration.
 pub fn duration(length: Duration) -> prost_types::Duration {
     prost_types::Duration { seconds: length.as_secs() as i64, nanos: length.subsec_nanos() as i32 }
+}
+
+/// Converts milliseconds to a protobuf duration.
+pub fn millis(ms: u64) -> prost_types::Duration {
+    duration(Duration::from_millis(ms))
 }
 
 /// Reads a protobuf duration. `None` if it is negative or malformed.

@@ -1,13 +1,14 @@
 //! Reports the counts of tenants' errors to the registry. The audit log's collector does the counting.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use reeve_convert::audit_event::stamp;
+use reeve_convert::time::now;
 use reeve_convert::{errors as convert, time};
 use reeve_database::usage::{Sample, error_counters, statements};
 use reeve_database::{Error, Server};
-use reeve_domain::{Stamp, TenantId};
+use reeve_domain::TenantId;
 use reeve_proto::v1::{ActivityQuestion, FailingTenants, MemberActivity, MemberErrorCounts};
 use tokio::time::timeout;
 
@@ -96,8 +97,4 @@ async fn redacted(server: &Server, tenant: &TenantId, ids: Vec<i64>) -> Result<B
         *text = whole.chars().take(STATEMENT_CHARS_MAX).collect();
     }
     Ok(texts)
-}
-
-pub(super) fn now() -> Stamp {
-    Stamp(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
 }

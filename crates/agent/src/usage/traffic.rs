@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use reeve_convert::time::now;
 use reeve_convert::{time, traffic as convert};
 use reeve_database::usage::{QUERY_TIMEOUT, traffic};
 use reeve_domain::monitoring::traffic::TrafficLog;
@@ -10,7 +11,6 @@ use reeve_proto::v1::{MemberActivity, MemberErrorCounts};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::errors::now;
 use crate::hosting::Hosting;
 
 /// The counts are incomplete if the last reading is older than this.

@@ -1,7 +1,6 @@
 //! Builds the replication status that operators see, from State and from the reports that the leader has received.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use reeve_domain::group::external::handover;
 use reeve_domain::group::replication::{
@@ -152,7 +151,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
     v1::MemberReplication {
         unhealthy: report.is_some_and(|report| report.is_unhealthy),
         replay_lag_bytes,
-        replay_lag: replay_lag_ms.map(|ms| time::duration(Duration::from_millis(ms.min(1 << 40)))),
+        replay_lag: replay_lag_ms.map(|ms| time::millis(ms.min(1 << 40))),
         name: name.to_string(),
         region: replication.regions.get(name).map(Name::to_string).unwrap_or_default(),
         role: report.map_or(v1::MemberRole::Unspecified, |report| role(report.role)) as i32,
@@ -163,7 +162,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         readable: replication.readable.contains(name),
         lag_bytes,
         // Cap the value: a protobuf Duration holds at most 10,000 years, and an agent could report more.
-        last_wal: standby.map(|r| time::duration(Duration::from_millis(r.quiet_ms.min(1 << 40)))),
+        last_wal: standby.map(|r| time::millis(r.quiet_ms.min(1 << 40))),
         reinit_pending: replication
             .reinit
             .get(name)

@@ -1,6 +1,7 @@
 //! Adds the schema to the table names in a dump's statements. Until 2018, pg_dump left the schema out and relied on
 //! the `search_path`.
 
+use reeve_database::identifiers::quoted;
 use reeve_schema::lexer::Class;
 
 use super::script::Words;
@@ -50,8 +51,4 @@ pub(super) fn definition(entry: &Entry) -> String {
     }
     let schema = quoted(&entry.schema);
     format!("SET search_path = {schema}, pg_catalog, public;\n{}", entry.definition)
-}
-
-pub(super) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use reeve_database::identifiers::quoted;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
 use reeve_domain::tenant::profile::{Locale, Profile, Setting, meaning};
 use reeve_schema::lexer::Class;
 
 use super::Dump;
-use super::names::quoted;
 use super::script::Words;
 use super::toc::Entry;
 use crate::pg_dump::ServerSetting;

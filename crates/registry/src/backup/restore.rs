@@ -9,10 +9,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
+use reeve_convert::time;
+use reeve_domain::State;
 use reeve_domain::cluster::registry_restore::{self as domain_restore, RestoreDecision, RestoredState};
-use reeve_domain::{Stamp, State};
 use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
 use reeve_storage::files;
 use rustls_pki_types::ServerName;
@@ -227,8 +227,7 @@ fn restore_state(
         audit_keys: audit_keys(&testimony.statements, root)?,
         seed: rand::random(),
     };
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now = Stamp(now.as_ref().map_or(0, Duration::as_millis) as u64);
+    let now = time::now();
     let mut restored =
         domain_restore::restore(state, now, command).map_err(|error| BackupError::Odd(error.to_string()))?;
     if Mutant::RestoreWithoutLeap.is_planted() {

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use reeve_convert::time;
 use reeve_domain::backoff;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
@@ -116,12 +117,12 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     }
     let store = BackupStore::open(&settings.url, &settings.s3, &state.cluster.name, &state.cluster.id)?;
     let seen = store.inventory().await?;
-    has_come(seen.newest(), now_ms()).map_err(BackupStoreError::from)?;
+    has_come(seen.newest(), time::now().0).map_err(BackupStoreError::from)?;
     tell(node, seen.newest());
     if !node.consensus.is_leader() {
         return Ok(());
     }
-    let slot = Slot::of(now_ms(), settings.every_ms);
+    let slot = Slot::of(time::now().0, settings.every_ms);
     if seen.newest() >= Some(slot) {
         store.tidy(&seen, settings.keep, oldest(settings)).await?;
         return Ok(());
@@ -222,13 +223,8 @@ fn tell(node: &NodeContext, newest: Option<Slot>) {
 fn oldest(settings: &Backup) -> Slot {
     match settings.keep_ms {
         0 => Slot(0),
-        keep_ms => Slot(now_ms().saturating_sub(keep_ms)),
+        keep_ms => Slot(time::now().0.saturating_sub(keep_ms)),
     }
-}
-
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

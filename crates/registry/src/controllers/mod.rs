@@ -35,8 +35,8 @@ mod traffic;
 mod usage;
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use reeve_convert::time::now as wall;
 use reeve_domain::{Stamp, State};
 
 pub use database_stats::{DatabaseSample, DatabaseStatsTracker};
@@ -78,12 +78,6 @@ pub fn spawn(node: &NodeContext, rotation: Rotation) {
 /// The leader's time: the system clock, or the State's clock if that is later.
 pub fn now(state: &State) -> Stamp {
     wall().max(state.clock)
-}
-
-/// The system clock.
-pub fn wall() -> Stamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Stamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 type Shared<T> = Arc<parking_lot::Mutex<T>>;

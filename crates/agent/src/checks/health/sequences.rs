@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use reeve_convert::time;
+use reeve_domain::TenantId;
 use reeve_domain::monitoring::sequences::Check;
-use reeve_domain::{Stamp, TenantId};
 use tokio::time::Instant;
 
 use super::DatabaseHealth;
@@ -56,7 +57,7 @@ impl DatabaseHealth {
         let Some(host) = hosting.own() else {
             return;
         };
-        let now = Stamp(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+        let now = time::now();
         let log = host.auditing().errors.lock();
         self.keys.note_violated(log.violated_keys(tenant, now));
         self.sequences.note_range_errors(log.has_range_error(tenant, now));

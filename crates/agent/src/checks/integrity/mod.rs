@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_convert::time;
 use reeve_database::Error;
 use reeve_domain::TenantId;
 use reeve_domain::group::integrity::SERVER;
@@ -99,7 +100,7 @@ impl Checker {
     }
 
     fn report(&self) -> v1::IntegrityReport {
-        self.results.lock().report(now_ms())
+        self.results.lock().report(time::now().0)
     }
 
     /// Polls the list of databases and their checksum failures, and saves the results whenever they change.
@@ -128,7 +129,7 @@ impl Checker {
         // An older observation must not overwrite a newer one.
         let _guard = self.refreshing.lock().await;
         match timeout(TIMEOUT, observe(&self.host)).await {
-            Ok(Ok((databases, others))) => self.results.lock().observe(databases, others, now_ms()),
+            Ok(Ok((databases, others))) => self.results.lock().observe(databases, others, time::now().0),
             failed => debug!(error = ?failed.map(Result::err), "cannot read the checksum failures"),
         }
     }
@@ -169,7 +170,7 @@ impl Checker {
         loop {
             // While PostgreSQL is down, the check of every database that is due would fail, one after the other.
             let may_begin = lane == Lane::Urgent || self.host.postmaster().is_ready();
-            let next = may_begin.then(|| self.results.lock().begin(lane, now_ms())).flatten();
+            let next = may_begin.then(|| self.results.lock().begin(lane, time::now().0)).flatten();
             let Some(job) = next else {
                 sleep(IDLE_PAUSE).await;
                 continue;
@@ -181,7 +182,7 @@ impl Checker {
             if let Some(error) = &outcome.error {
                 warn!(database = job.database, %error, "an integrity check did not finish");
             }
-            self.results.lock().finish(&job, &outcome, now_ms());
+            self.results.lock().finish(&job, &outcome, time::now().0);
         }
     }
 }
@@ -212,8 +213,4 @@ async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Id
         (databases, others)
     });
     Ok(observing.await.map_err(io::Error::other)?)
-}
-
-fn now_ms() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }

@@ -8,13 +8,14 @@ mod ring;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_convert::history as convert;
+use reeve_convert::time::now;
 use reeve_database::usage::Sample;
+use reeve_domain::TenantId;
 use reeve_domain::monitoring::history::Point;
-use reeve_domain::{Stamp, TenantId};
 use reeve_host::{Mode, disk};
 use reeve_proto::v1::{MemberActivity, MemberHistory};
 use tokio::sync::watch;
@@ -138,11 +139,6 @@ impl History {
 async fn longest_lag(hosting: &Hosting) -> Option<f32> {
     let lags = hosting.own()?.standby_lags().await.ok()?;
     lags.iter().map(|lag| lag.seconds as f32).reduce(f32::max)
-}
-
-fn now() -> Stamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Stamp(since.as_millis() as u64)
 }
 
 #[cfg(test)]

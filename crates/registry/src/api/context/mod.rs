@@ -12,7 +12,7 @@ use std::borrow::Borrow;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use reeve_convert as convert;
@@ -288,8 +288,7 @@ impl HandlerContext {
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
         // A request id with a timestamp expires when that timestamp is too old. The State's clock advances only with
         // writes, so use the wall clock too. An old id then counts as expired even if there has been no recent write.
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
+        let now = self.state().clock.max(convert::time::now());
         idempotency::key(call.rpc, wire, now)
     }
 

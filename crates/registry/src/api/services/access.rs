@@ -164,7 +164,7 @@ impl AccessService for AccessHandler {
             .into_iter()
             .map(|(group, limit_ms)| v1::OfflineGroup {
                 group: group.to_string(),
-                limit: Some(time::duration(std::time::Duration::from_millis(limit_ms))),
+                limit: Some(time::millis(limit_ms)),
             })
             .collect();
         let lifetime = self.ctx.node.authority.program_ttl(&reading.state, &principal.id);

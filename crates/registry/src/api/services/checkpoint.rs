@@ -1,7 +1,5 @@
 //! CheckpointService: shows and requests signed checkpoints, and manages the settings of the audit stores.
 
-use std::time::Duration;
-
 use reeve_audit::objects;
 use reeve_convert::{BadField, time};
 use reeve_domain::audit;
@@ -152,7 +150,7 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
     v1::CheckpointStatus {
         public_key: known.key.as_ref().map(|key| digest::hex(&key.public)).unwrap_or_default(),
         retention_days: settings.retention_days,
-        checkpoint_every: Some(time::duration(Duration::from_millis(settings.every_ms))),
+        checkpoint_every: Some(time::millis(settings.every_ms)),
         last: known.last.as_ref().map(written),
         object_lock: lock as i32,
         requested_revision: known.requested.map_or(0, |revision| revision.0),
@@ -188,7 +186,7 @@ fn verification_of(state: &State) -> v1::checkpoint_status::Verification {
     let known = &state.audit_verification;
     let problems = known.problems.as_ref();
     v1::checkpoint_status::Verification {
-        every: Some(time::duration(Duration::from_millis(known.interval_ms()))),
+        every: Some(time::millis(known.interval_ms())),
         complete_time: known.completed.map(time::timestamp),
         problems: problems.map_or(0, |problems| problems.count),
         first_problem: problems.map(|problems| problems.first.clone()).unwrap_or_default(),

@@ -66,7 +66,7 @@ impl AutomaticBackups {
                 store: store.name.to_string(),
                 listed: observation.is_listed,
                 newest_time: observation.newest.map(|newest| time::timestamp(newest.taken)),
-                waited: Some(time::duration(Duration::from_millis(observation.waited_ms(now)))),
+                waited: Some(time::millis(observation.waited_ms(now))),
                 overdue: observation.is_overdue(now),
                 error: failure.map(|failure| failure.what).unwrap_or_default(),
             }

@@ -1,8 +1,6 @@
 //! Shows the progress of a move or an online import. The section appears on both the operation's page and the tenant's
 //! page.
 
-use std::time::Duration;
-
 use reeve_convert::time;
 use reeve_domain::access::role::Action;
 use reeve_proto::v1::{self, MovePhase};
@@ -123,7 +121,7 @@ fn switch_buttons(visit: &Visit, operation: &v1::Operation, status: &v1::MoveSta
 }
 
 fn length(visit: &Visit, ms: u64) -> Markup {
-    text(visit.duration(time::duration(Duration::from_millis(ms))))
+    text(visit.duration(time::millis(ms)))
 }
 
 #[cfg(test)]

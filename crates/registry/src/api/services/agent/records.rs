@@ -3,16 +3,17 @@
 //! The order gives a guarantee: if an agent holds a record, then every earlier record for that agent has been sent too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
 use reeve_convert::BadField;
 use reeve_convert::signed_record as signed;
+use reeve_convert::time;
 use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::group::Group;
 use reeve_domain::tenant::profile::registered::Registered;
 use reeve_domain::values::Name;
-use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};
+use reeve_domain::{Revision, State, Tenant, TenantId};
 use reeve_pki::Credentials;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{HeldRecord, MemberFacts, Records};
@@ -162,8 +163,7 @@ pub(super) fn sign(
     batch: Vec<(Revision, StatementBody)>,
     signer: &Credentials,
 ) -> Result<Records, Status> {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let at = Stamp(now.as_ref().map_or(0, Duration::as_millis) as u64);
+    let at = time::now();
     let records = batch.into_iter().map(|body| {
         let statement = agent_record::state_to(state, agent, at, body);
         signed::sign(&statement, signer).map(Into::into)

@@ -2,8 +2,6 @@
 
 pub(crate) mod credentials;
 
-use std::time::Duration;
-
 use reeve_convert as convert;
 use reeve_domain::ids::FindingId;
 use reeve_domain::monitoring::health;
@@ -140,7 +138,7 @@ impl DatabaseHandler {
             grade: convert::grade(health::worst(&all)) as i32,
             conditions: all.into_iter().map(convert::condition).collect(),
             vitals: stats.map(|stats| convert::vitals(&stats.as_of(liveness.now))),
-            measured: measured.map(|ago| convert::time::duration(Duration::from_millis(ago))),
+            measured: measured.map(convert::time::millis),
             not_ready: tenant.unready.as_deref().map(convert::not_ready),
             freshness: Some(reading.freshness),
         })

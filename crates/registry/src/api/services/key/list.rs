@@ -1,7 +1,5 @@
 //! Builds the ListKeys response: the keys, and the progress of the latest change to the key ring.
 
-use std::time::Duration;
-
 use reeve_convert::time;
 use reeve_domain::State;
 use reeve_domain::cluster::keys::{self, Kind, Provider, needs};
@@ -57,10 +55,7 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         provider_failures: keys::provider_check::failures(state),
         key_files: needs::key_files(state),
         warnings: unknown.chain(unreadable).chain(needs::needed_files(state)).chain(restored).collect(),
-        rotate_every: state
-            .keys
-            .schedule
-            .map(|schedule| time::duration(Duration::from_millis(schedule.every_ms))),
+        rotate_every: state.keys.schedule.map(|schedule| time::millis(schedule.every_ms)),
         next_rotation_time: keys::next_rotation(state).map(time::timestamp),
     }
 }

@@ -89,7 +89,7 @@ pub(super) async fn get(
     Ok(v1::GetLoadHistoryResponse {
         start_time: Some(time::timestamp(window.start)),
         end_time: Some(time::timestamp(window.end())),
-        interval: Some(time::duration(Duration::from_millis(window.interval_ms))),
+        interval: Some(time::millis(window.interval_ms)),
         points: points.iter().map(convert::point).collect(),
         marks: marks.into_iter().filter(|mark| mark.ended >= window.start).map(convert::mark).collect(),
         members_not_checked,

@@ -1,7 +1,6 @@
 //! Plans a rebalance from the leader's measurements.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use reeve_convert as convert;
 use reeve_convert::{BadField, time};
@@ -168,7 +167,7 @@ fn group((group, balance): (&Group, Result<Balance, String>)) -> v1::RebalanceGr
             before: Some(totals(balance.before)),
             after: Some(totals(balance.after)),
             disk_bytes: balance.disk_bytes,
-            load_window: Some(time::duration(Duration::from_millis(balance.window_ms))),
+            load_window: Some(time::millis(balance.window_ms)),
             load_settled: balance.window_ms >= SETTLED_MS,
             ..named
         },

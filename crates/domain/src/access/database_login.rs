@@ -13,6 +13,7 @@ use crate::access::role::Role;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::group::Group;
 use crate::ids::{LoginId, SessionId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -320,7 +321,7 @@ fn report(state: &mut State, agent: &Name, statuses: BTreeMap<LoginId, Status>) 
         let known = known.filter(|login| login.is_in(state, &group) && login.status != status);
         if let Some(login) = known.cloned() {
             state.logins.insert(id, Login { status, ..login });
-            change = Change::of(format!("logins/{group}"));
+            change = Change::of(AuditResource::Logins(group.clone()));
         }
     }
     change

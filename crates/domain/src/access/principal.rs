@@ -10,6 +10,7 @@ use crate::cluster::version::Versions;
 use crate::digest::Hash;
 use crate::group;
 use crate::ids::{NodeId, Revision, Stamp, TenantId, TokenId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, Node, State};
 use crate::values::Name;
@@ -160,9 +161,8 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
         let why = format!("{TOKENS_MAX} are open; wait until some are used or have expired");
         return Err(Refusal::field("token", why));
     }
-    let subject = format!("token/{id}");
-    state.tokens.insert(id, token);
-    Ok(Change::of(subject))
+    state.tokens.insert(id.clone(), token);
+    Ok(Change::of(AuditResource::Token(id)))
 }
 
 /// Redeems a join token.
@@ -266,7 +266,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     let mut token = token;
     token.spent = Some(TokenRedemption { csr_hash: order.csr_hash, at, node });
     state.tokens.insert(order.id, token);
-    let mut change = Change::of(format!("principal/{}", redeemed.principal));
+    let mut change = Change::principal(&redeemed.principal);
     if let Some(group) = &redeemed.group {
         change = change.with_group(group);
     }
@@ -366,7 +366,7 @@ pub fn revoke(state: &mut State, id: &str) -> Result<Change, Refusal> {
     principal.rev += 1;
     principal.modified = state.revision.next();
     state.principals.insert(id.to_owned(), principal);
-    Ok(Change::of(format!("principal/{id}")))
+    Ok(Change::principal(id))
 }
 
 /// Whether this principal is an admin, and no other enrolled admin is valid.
@@ -396,5 +396,5 @@ pub fn remove_node(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
         known.modified = state.revision.next();
         state.principals.insert(principal, known);
     }
-    Ok(Change::of(format!("node/{id}")))
+    Ok(Change::of(AuditResource::Node(id)))
 }

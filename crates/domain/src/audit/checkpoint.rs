@@ -10,6 +10,7 @@ use crate::backup::{DAY_MS, policy};
 use crate::cluster::version::{self, RELEASE_0_2, RELEASE_0_3};
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -189,7 +190,7 @@ impl Order {
         }
         Ok(match *known == before && !has_changed_stores {
             true => Change::none(),
-            false => Change::of(RESOURCE.to_owned()),
+            false => Change::of(AuditResource::Checkpoints),
         })
     }
 

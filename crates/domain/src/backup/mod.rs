@@ -33,8 +33,6 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The prefix of a store's or a policy's resource name in audit records.
-pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 /// The code with which an agent reports a missing or changed object.
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DAY_MS, RESOURCE_PREFIX, deleted};
+use super::{DAY_MS, deleted};
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{self, Cancel, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -145,7 +146,7 @@ pub(super) fn update(state: &mut State, order: &Update) -> Result<Change, Refusa
         let policy = order.applied_to(state.backup_policy, Policy::default())?;
         return Ok(Change {
             happened: std::mem::replace(&mut state.backup_policy, policy) != policy,
-            ..Change::of(format!("{RESOURCE_PREFIX}policy"))
+            ..Change::of(AuditResource::DefaultBackupPolicy)
         });
     };
     deleted::slug_of(state, tenant)?;
@@ -157,7 +158,7 @@ pub(super) fn update(state: &mut State, order: &Update) -> Result<Change, Refusa
     }
     Ok(Change {
         happened: own != policy,
-        resource: format!("{RESOURCE_PREFIX}policy/{tenant}"),
+        resource: AuditResource::BackupPolicy(tenant.clone()),
         ..Change::tenant(tenant)
     })
 }

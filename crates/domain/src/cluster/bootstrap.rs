@@ -7,6 +7,7 @@ use crate::access::role::{Role, Scope};
 use crate::cluster::version;
 use crate::group::{self, Region};
 use crate::ids::{NodeId, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, Node, State};
 use crate::secret::Sealed;
@@ -70,5 +71,5 @@ pub(crate) fn apply(state: &mut State, at: Stamp, order: BootstrapCluster) -> Re
     state.nodes.insert(order.node, node);
     principal::admit(state, at, &principal, Role::Node, Scope::Fleet);
     principal::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
-    Ok(Change::of("cluster".to_owned()))
+    Ok(Change::of(AuditResource::Cluster))
 }

@@ -17,13 +17,12 @@ use crate::access::role::Role;
 use crate::cluster::version::RELEASE_0_2;
 use crate::consequence::{Consequence, Kind, some_names};
 use crate::ids::{Revision, Stamp, TokenId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 
-/// The resource name of the CA in audit records.
-pub const RESOURCE: &str = "ca";
 /// When principals or tokens block a rotation step, the refusal lists at most this many of them by name.
 const NAMED_MAX: usize = 3;
 
@@ -301,7 +300,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
         (Order::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
         (Order::Revert(_), Some(Trusting)) => drop(end(state)),
     }
-    Ok(Change::of(RESOURCE.to_owned()))
+    Ok(Change::of(AuditResource::Ca))
 }
 
 fn refuse(why: &str) -> Refusal {
@@ -324,7 +323,7 @@ fn confirm(state: &mut State, actor: &str, began: Revision) -> Change {
     let is_present_stage = state.ca.roots_changed == began;
     let rotation = state.ca.rotation.as_mut().filter(|_| is_present_stage);
     match rotation.is_some_and(|rotation| rotation.confirmed.insert(actor.to_owned()).is_none()) {
-        true => Change::of(RESOURCE.to_owned()),
+        true => Change::of(AuditResource::Ca),
         false => Change::none(),
     }
 }

@@ -9,14 +9,12 @@ use crate::consequence::{Consequence, Kind};
 use crate::group::external::features::{self, Feature};
 use crate::group::{Group, Member};
 use crate::ids::{Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
-
-/// The prefix of this module's resource names in audit records.
-pub const RESOURCE_PREFIX: &str = "encryption/";
 
 /// Requirements and attestations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,7 +264,7 @@ fn attest(
         let why = format!("no group has a member {member}; `reeve encryption status` lists them");
         return Err(Refusal::field("member", why));
     }
-    let change = Change::of(format!("{RESOURCE_PREFIX}member/{member}"));
+    let change = Change::of(AuditResource::MemberEncryption(member.clone()));
     match evidence {
         Some(evidence) => {
             let actor = actor.to_owned();
@@ -285,13 +283,15 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
                 return Err(Refusal::RegionUnknown(region.clone()));
             }
             set(&mut next.encryption.regions, region, required);
-            ("region", Change::of(format!("{RESOURCE_PREFIX}region/{region}")))
+            ("region", Change::of(AuditResource::RegionEncryption(region.clone())))
         }
         Subject::Tenant(id) => {
             crate::backup::deleted::slug_of(state, id)?;
             set(&mut next.encryption.tenants, id, required);
-            let change =
-                Change { tenant: Some(id.clone()), ..Change::of(format!("{RESOURCE_PREFIX}tenant/{id}")) };
+            let change = Change {
+                tenant: Some(id.clone()),
+                ..Change::of(AuditResource::TenantEncryption(id.clone()))
+            };
             ("tenant", change)
         }
     };

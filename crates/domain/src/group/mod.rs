@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::version;
 use crate::group::replication::commands;
 use crate::ids::{Epoch, Revision, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::Support;
@@ -244,9 +245,9 @@ pub fn create_region(state: &mut State, region: Region) -> Result<Change, Refusa
     if state.regions.contains_key(&region.name) {
         return Err(Refusal::AlreadyExists(format!("region {}", region.name)));
     }
-    let subject = format!("region/{}", region.name);
+    let change = Change::of(AuditResource::Region(region.name.clone()));
     state.regions.insert(region.name.clone(), region);
-    Ok(Change::of(subject))
+    Ok(change)
 }
 
 /// Enrols an agent in a new or an existing group. The first agent determines whether the group is external.

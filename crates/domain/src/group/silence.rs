@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::MemberStatus;
 use crate::group::liveness::{AGENT_SILENT_MS, AgentLiveness};
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// How often the leader calls [`Detector::round`].
 pub const ROUND_MS: u64 = 250;
-pub(crate) const RESOURCE: &str = "members";
 const SILENT_ROUNDS: u64 = AGENT_SILENT_MS / ROUND_MS;
 /// The most names in each list of one report. The rest go into the next report.
 const NAMES_MAX: usize = 100;
@@ -109,7 +109,7 @@ pub(crate) fn report(state: &mut State, report: Report) -> Change {
         has_changed |= state.silent.remove(name).is_some();
     }
     match has_changed {
-        true => Change::of(RESOURCE.to_owned()),
+        true => Change::of(AuditResource::SilentMembers),
         false => Change::none(),
     }
 }

@@ -12,6 +12,7 @@ use crate::cluster::version;
 use crate::digest::{self, Hash};
 use crate::group::replication;
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Answer, Command};
 use crate::machine::entry::{Actor, Entry};
 use crate::machine::event::Event;
@@ -253,7 +254,7 @@ fn record(
         actor: actor.to_owned(),
         certificate: entry.seed.certificate,
         action,
-        resource: change.resource.clone(),
+        resource: change.resource.to_string(),
         outcome: outcome.to_owned(),
         reason: {
             let given = &entry.seed.reason;
@@ -334,8 +335,9 @@ fn events(
     }
     match &entry.command {
         Command::RedeemToken(_) | Command::RevokePrincipal { .. } => {
-            let id = change.resource.trim_start_matches("principal/");
-            events.push(Event::Access(id.to_owned()));
+            if let AuditResource::Principal(id) = &change.resource {
+                events.push(Event::Access(id.clone()));
+            }
         }
         Command::Identity(access::identity::Command::Revoke(order)) => {
             events.push(Event::Access(order.principal.clone()));

@@ -4,6 +4,7 @@
 //! those modules applies its own commands. Other crates change State only through [`crate::apply()`].
 
 pub(crate) mod apply;
+pub mod audit_resource;
 pub(crate) mod audit_summary;
 pub mod command;
 pub mod entry;

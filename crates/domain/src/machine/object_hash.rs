@@ -2,100 +2,90 @@
 
 use serde_bytes::ByteArray;
 
-use crate::backup;
+use crate::cluster::version::RELEASE_0_3;
 use crate::digest::{self, Hash};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::pieces::TenantRow;
 use crate::machine::state::{Change, State};
-use crate::relocation;
-use crate::schema;
-use crate::schema::migration::rollout::{self, Rollout};
+use crate::relocation::evacuation;
 use crate::tenant::Tenant;
-use crate::values::Name;
 
 /// Hashes the current state of every object that a change names.
 pub(crate) fn object(state: &State, change: &Change) -> Hash {
-    if change.resource == crate::cluster::keys::RESOURCE {
-        return digest::of(&(&change.resource, &state.keys));
-    }
-    if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
+    use AuditResource as R;
+    let resource = &change.resource;
+    match resource {
+        R::Keys => digest::of(&(resource, &state.keys)),
+        R::Ca => digest::of(&(resource, &state.cluster.root_ca_pem, &state.cluster.issuing_chain_pem)),
+        R::Policy(name) => digest::of(&(resource, state.policies.documents.get(name))),
+        R::Approval(id) => digest::of(&(resource, state.policies.approvals.get(id))),
+        R::AuditStore | R::Checkpoints
+            if !(state.audit_regions.is_empty() && state.audit_verification.is_empty()) =>
+        {
+            let stores = (&state.audit_store, &state.audit_regions, &state.audit_verification);
+            digest::of(&(resource, stores, &state.checkpoints))
+        }
+        R::AuditStore => digest::of(&(resource, &state.audit_store)),
+        R::Checkpoints => digest::of(&(resource, &state.checkpoints)),
+        R::Maintenance(id) => digest::of(&(resource, state.maintenance.get(id))),
+        R::SilentMembers => digest::of(&(resource, &state.silent)),
+        R::Damage(member) => digest::of(&(resource, state.damage.get(member))),
+        R::WalPosition(group) => digest::of(&(resource, state.wal_positions.get(group))),
+        R::MemberEncryption(_) | R::RegionEncryption(_) | R::TenantEncryption(_) => {
+            digest::of(&(resource, &state.encryption))
+        }
         // A channel lists the hashes of its files' chunks, so the channel's hash covers the content of every file.
-        let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
-        return digest::of(&(&change.resource, channel));
-    }
-    let is_about_auditing = [crate::audit::store::RESOURCE, crate::audit::checkpoint::RESOURCE]
-        .contains(&change.resource.as_str());
-    if is_about_auditing && !(state.audit_regions.is_empty() && state.audit_verification.is_empty()) {
-        let stores = (&state.audit_store, &state.audit_regions, &state.audit_verification);
-        return digest::of(&(&change.resource, stores, &state.checkpoints));
-    }
-    if change.resource == crate::audit::store::RESOURCE {
-        return digest::of(&(&change.resource, &state.audit_store));
-    }
-    if change.resource.starts_with(crate::stream::cdc::RESOURCE_PREFIX) {
-        return match state.cluster.version >= crate::cluster::version::RELEASE_0_3 {
-            true => state.cdc.digest(&change.resource),
-            false => digest::of(&(&change.resource, &state.cdc)),
-        };
-    }
-    if change.resource == crate::cluster::ca::RESOURCE {
-        return digest::of(&(&change.resource, &state.cluster.root_ca_pem, &state.cluster.issuing_chain_pem));
-    }
-    if change.resource == crate::audit::checkpoint::RESOURCE {
-        return digest::of(&(&change.resource, &state.checkpoints));
-    }
-    if change.resource.starts_with(crate::group::encryption::RESOURCE_PREFIX) {
-        return digest::of(&(&change.resource, &state.encryption));
-    }
-    if let Some(rest) = change.resource.strip_prefix(crate::stream::webhook::RESOURCE_PREFIX) {
-        let name = rest.strip_prefix("hook/").and_then(|name| Name::parse(name).ok());
-        let hook = name.and_then(|name| state.webhooks.hooks.get(&name));
-        return digest::of(&(&change.resource, hook, &state.allowed_hosts));
-    }
-    if let Some(name) = change.resource.strip_prefix("policy/") {
-        let name = Name::parse(name).ok();
-        return digest::of(&(&change.resource, name.and_then(|name| state.policies.documents.get(&name))));
-    }
-    if let Some(id) = change.resource.strip_prefix("approval/") {
-        let id = crate::ids::ApprovalId::parse(id).ok();
-        return digest::of(&(&change.resource, id.and_then(|id| state.policies.approvals.get(&id))));
-    }
-    if let Some(evacuation) = relocation::evacuation::of_resource(state, &change.resource) {
-        return digest::of(&(&change.resource, evacuation));
-    }
-    if change.resource.starts_with(backup::RESOURCE_PREFIX) {
-        if let Some(group) = &change.group {
-            return digest::of(&(&change.resource, state.wal_archives.get(group)));
+        R::Channel(name) => digest::of(&(resource, state.schemas.get(name))),
+        R::Rollout(id) => {
+            digest::of(&(resource, state.migrations.rollouts.get(id).map(|rollout| rollout.hash())))
         }
-        if change.resource.matches('/').count() == 3 {
-            // `backup/store/NAME/check` or `backup/store/NAME/copy`.
-            return digest::of(&(&change.resource, &state.store_checks, &state.store_copies));
+        R::DefaultBackupPolicy | R::BackupPolicy(_) | R::BackupStore(_) => of_backups(state, change),
+        R::StoreCheck(_) | R::StoreCopy(_) => {
+            digest::of(&(resource, &state.store_checks, &state.store_copies))
         }
-        let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
-        let hash = digest::of(&(&change.resource, &state.backup_stores, state.backup_policy, catalog));
-        return match state.stores_without_registry.is_empty() {
-            true => hash,
-            false => digest::of(&(ByteArray::new(hash), &state.stores_without_registry)),
-        };
+        R::WalArchives(group) => digest::of(&(resource, state.wal_archives.get(group))),
+        R::Evacuation(group) => match evacuation::get(state, group) {
+            Ok(evacuation) => digest::of(&(resource, evacuation)),
+            Err(_) => of_backups(state, change),
+        },
+        R::Stream(_) | R::AgentStreams(_) | R::EndedStreams => match state.cluster.version >= RELEASE_0_3 {
+            true => state.cdc.digest(resource),
+            false => digest::of(&(resource, &state.cdc)),
+        },
+        R::Webhook(name) => digest::of(&(resource, state.webhooks.hooks.get(name), &state.allowed_hosts)),
+        R::AllowedHosts => digest::of(&(resource, None::<()>, &state.allowed_hosts)),
+        R::Cluster
+        | R::Node(_)
+        | R::OperationLimits
+        | R::Principal(_)
+        | R::Token(_)
+        | R::Session(_)
+        | R::Action(_)
+        | R::Logins(_)
+        | R::Tenant(_)
+        | R::Findings(_)
+        | R::Region(_)
+        | R::Group(_)
+        | R::Channels
+        | R::SchemaChunks
+        | R::Alert(_)
+        | R::Alerts
+        | R::Other(_) => with_group_maps(state, change, of_rows(state, change)),
     }
-    if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
-        return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
+}
+
+/// Hashes the backup settings, and the backups of the tenant that a change names.
+fn of_backups(state: &State, change: &Change) -> Hash {
+    let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
+    let hash = digest::of(&(&change.resource, &state.backup_stores, state.backup_policy, catalog));
+    match state.stores_without_registry.is_empty() {
+        true => hash,
+        false => digest::of(&(ByteArray::new(hash), &state.stores_without_registry)),
     }
-    if let Some(id) = change.resource.strip_prefix(crate::tenant::maintenance::RESOURCE_PREFIX) {
-        let id = crate::ids::MaintenanceId::parse(id).ok();
-        return digest::of(&(&change.resource, id.and_then(|id| state.maintenance.get(&id))));
-    }
-    if let Some(member) = change.resource.strip_prefix(crate::group::integrity::RESOURCE_PREFIX) {
-        let damaged = Name::parse(member).ok().and_then(|name| state.damage.get(&name));
-        return digest::of(&(&change.resource, damaged));
-    }
-    if change.resource == crate::group::silence::RESOURCE {
-        return digest::of(&(&change.resource, &state.silent));
-    }
-    if let Some(group) = change.resource.strip_prefix(crate::group::reverted::RESOURCE_PREFIX) {
-        let record = Name::parse(group).ok().and_then(|name| state.wal_positions.get(&name));
-        return digest::of(&(&change.resource, record));
-    }
-    let hash = of_rows(state, change);
+}
+
+/// Extends a hash with what `State` keeps about the changed group outside its row.
+fn with_group_maps(state: &State, change: &Change, hash: Hash) -> Hash {
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
         // Leave out the CA because it is large. A new CA still changes the result, because `external` includes each

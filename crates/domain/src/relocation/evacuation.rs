@@ -17,13 +17,14 @@ use super::trial;
 use super::unknown_databases::{self, Listing};
 use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
+use crate::backup;
 use crate::backup::deleted::marker;
 use crate::backup::restore::differences::Accept;
 use crate::backup::restore::{self, Source, interrupted, window};
 use crate::backup::wal_archive::ArchiveRef;
-use crate::backup::{self, RESOURCE_PREFIX};
 use crate::group::MemberStatus;
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{self, Operation, SchedulingOptions, Status, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -392,13 +393,7 @@ fn as_deleted(state: &State, tenant: &TenantId, outcome: &Progress) -> Option<Pr
 }
 
 fn changed(group: &Name) -> Change {
-    Change::of(format!("{RESOURCE_PREFIX}evacuation/{group}"))
-}
-
-/// Finds the evacuation that is named in the `resource` field of an audit record.
-pub(crate) fn of_resource<'a>(state: &'a State, resource: &str) -> Option<&'a Evacuation> {
-    let group = resource.strip_prefix(RESOURCE_PREFIX)?.strip_prefix("evacuation/")?;
-    get(state, &Name::parse(group).ok()?).ok()
+    Change::of(AuditResource::Evacuation(group.clone()))
 }
 
 impl Plan {

@@ -9,6 +9,7 @@ use serde_bytes::ByteBuf;
 
 use crate::digest::{self, Hash};
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -113,7 +114,7 @@ pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Ref
         );
         return Err(Refusal::field("chunks", why));
     }
-    Ok(Change::of("schema-chunks".to_owned()))
+    Ok(Change::of(AuditResource::SchemaChunks))
 }
 
 /// Marks each chunk as used or unused after a channel has changed, and drops the expired chunks.

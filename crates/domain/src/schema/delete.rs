@@ -1,7 +1,8 @@
 //! Deletes a channel that nothing uses.
 
-use super::{RESOURCE_PREFIX, chunk};
+use super::chunk;
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::{rollout, versions};
@@ -13,7 +14,7 @@ pub(crate) fn delete(state: &mut State, at: Stamp, name: &Name) -> Result<Change
         return Err(Refusal::field("channel", why));
     }
     remove(state, at, name);
-    Ok(Change::of(format!("{RESOURCE_PREFIX}{name}")))
+    Ok(Change::of(AuditResource::Channel(name.clone())))
 }
 
 /// Removes a channel and its rollouts. The rollouts must go too, because they refer to their channel by name. Rolling

@@ -33,8 +33,6 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The prefix of a channel's resource name in audit records.
-pub(crate) const RESOURCE_PREFIX: &str = "schema/";
 /// An agent that reports this capability identifies a database's applied migrations by name, regardless of their
 /// order. Such an agent also accepts a database that ran the old text of a repaired file.
 pub const CAPABILITY: &str = "migration_sets";

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
-use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, RESOURCE_PREFIX, amend, chunk};
+use super::{Baseline, Channel, ChunkHash, DUMP_LAYOUT, File, Migration, amend, chunk};
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::group::external::features;
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::Migrate;
@@ -117,7 +118,7 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     }
     rollout::channel_replaced(state, &order.channel);
     chunk::update_references(state, at);
-    Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
+    Ok((Change::of(AuditResource::Channel(order.channel.clone())), pushed))
 }
 
 /// Applies the push to a copy of the channel, and stores the copy as `name`. The copy is used to try the push on a

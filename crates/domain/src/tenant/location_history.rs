@@ -14,6 +14,7 @@ use crate::backup::wal_archive::{self, Archive};
 use crate::backup::{DAY_MS, policy};
 use crate::cluster::version::{RELEASE_0_4, RELEASE_0_5};
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{
     Executor, Goal, Kind, Operation, Status, Step, StepAssignee, StepState, Task,
 };
@@ -245,7 +246,7 @@ pub(crate) fn backfill(state: &mut State, order: Backfill) -> Change {
     if order.is_last {
         state.location_history.unread_until = None;
     }
-    Change::of("cluster".to_owned())
+    Change::of(AuditResource::Cluster)
 }
 
 /// The former groups that a tenant's backup catalog names. It knows only of moves and recoveries that succeeded.

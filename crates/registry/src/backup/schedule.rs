@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::backoff;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
 use reeve_storage::store::{Reason, StoreError, error_chain};
@@ -137,7 +138,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     };
     let witness = AuditOnly {
         action: SNAPSHOT_KEEP.to_owned(),
-        resource: "cluster".to_owned(),
+        resource: AuditResource::Cluster,
         tenant: None,
         detail: settings.url.clone(),
         validity: None,

@@ -9,6 +9,7 @@ use reeve_domain::access::role::{Action, Role, Scope, allows};
 use reeve_domain::audit::Seed;
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::ids::TokenId;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::values::Name;
@@ -184,7 +185,7 @@ fn permit(state: &State, role: Role, action: Action) -> Permit {
 fn credential_read(tenant: &TenantId) -> Command {
     Command::Witness(AuditOnly {
         action: CREDENTIAL_READ.into(),
-        resource: format!("tenant/{tenant}"),
+        resource: AuditResource::Tenant(tenant.clone()),
         tenant: Some(tenant.clone()),
         detail: String::new(),
         validity: None,
@@ -262,7 +263,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
     };
     let record = Command::Witness(AuditOnly {
         action: super::ADMIN_RECOVER.into(),
-        resource: "principal/ann".into(),
+        resource: AuditResource::Principal("ann".into()),
         tenant: None,
         detail: String::new(),
         validity: None,

@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use reeve_domain::access::principal::MintToken;
 use reeve_domain::access::role::Role;
 use reeve_domain::ids::TokenId;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::secret::Sealed;
 use reeve_domain::values::Name;
@@ -190,7 +191,7 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
     };
     propose(Command::Witness(AuditOnly {
         action: ADMIN_RECOVER.to_owned(),
-        resource: format!("principal/{principal}"),
+        resource: AuditResource::Principal(principal),
         tenant: None,
         detail: format!("token {} requested with the root key", request.id),
         validity: None,

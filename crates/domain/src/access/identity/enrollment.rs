@@ -14,6 +14,7 @@ use crate::access::principal;
 use crate::access::role::{Role, Scope};
 use crate::digest::{self, Hash};
 use crate::ids::{Stamp, TenantId, TokenId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -189,7 +190,7 @@ pub(super) fn enroll(state: &mut State, at: Stamp, order: &Enroll) -> Result<Cha
 pub(super) fn revoke(state: &mut State, id: &TokenId) -> Result<Change, Refusal> {
     let token = state.identities.enrollment_tokens.remove(id);
     let unknown = || Refusal::PrincipalNotFound(format!("with the enrollment token {id}"));
-    token.map(|_| Change::of(format!("token/{id}"))).ok_or_else(unknown)
+    token.map(|_| Change::of(AuditResource::Token(id.clone()))).ok_or_else(unknown)
 }
 
 /// Revokes all enrollment tokens of a principal that is being revoked, so that no replica can enroll as that principal
@@ -200,5 +201,5 @@ pub(crate) fn revoke_all(state: &mut State, principal: &str) {
 }
 
 fn change_of(token: &EnrollmentToken) -> Change {
-    Change::of(format!("principal/{}", token.principal))
+    Change::principal(&token.principal)
 }

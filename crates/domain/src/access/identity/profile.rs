@@ -135,7 +135,7 @@ pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Ch
     let is_noted = note_setter(state, actor, &order);
     let change = store(state, &order.principal, order.profile);
     Ok(match is_noted {
-        true => Change::of(format!("principal/{}", order.principal)),
+        true => Change::principal(&order.principal),
         false => change,
     })
 }
@@ -175,5 +175,5 @@ pub(super) fn store(state: &mut State, id: &str, given: Profile) -> Change {
         }
     }
     state.identities.profiles.insert(id.to_owned(), profile);
-    Change::of(format!("principal/{id}"))
+    Change::principal(id)
 }

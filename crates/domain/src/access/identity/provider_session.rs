@@ -6,6 +6,7 @@ use super::session::{self, Session};
 use crate::access::policy::approval;
 use crate::digest::Hash;
 use crate::ids::{SessionId, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 
@@ -126,11 +127,11 @@ impl Withdraw {
         if self.is_refused {
             state.identities.refused.insert(self.principal.clone(), at);
             approval::expire_given_by(state, &self.principal);
-            change = Change::of(format!("principal/{}", self.principal));
+            change = Change::principal(&self.principal);
         }
         for id in &self.sessions {
             if session::end(state, id).happened {
-                change = Change::of(format!("principal/{}", self.principal));
+                change = Change::principal(&self.principal);
             }
         }
         change
@@ -154,6 +155,6 @@ impl Refresh {
         if self.is_confirmed {
             remote.confirmed = at;
         }
-        Change::of(format!("session/{}", self.session))
+        Change::of(AuditResource::Session(self.session))
     }
 }

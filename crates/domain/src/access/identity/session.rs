@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Hash;
 use crate::ids::{SessionId, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -212,7 +213,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     for (_, _, id) in own.iter().rev().skip(PER_PERSON_MAX - 1) {
         end(state, id);
     }
-    let change = Change::of(format!("principal/{}", session.principal));
+    let change = Change::principal(&session.principal);
     state.identities.sessions.insert(id_of(&session.secret_hash), session);
     change
 }
@@ -224,7 +225,7 @@ pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {
             session.last_used = at;
-            Change::of(format!("session/{id}"))
+            Change::of(AuditResource::Session(id.clone()))
         }
         _ => Change::none(),
     }
@@ -238,7 +239,7 @@ pub(super) fn sign_out(state: &mut State, actor: &str, only: Option<&SessionId>)
         }
     }
     match only {
-        None if change.happened => Change::of(format!("principal/{actor}")),
+        None if change.happened => Change::principal(actor),
         _ => change,
     }
 }
@@ -246,7 +247,7 @@ pub(super) fn sign_out(state: &mut State, actor: &str, only: Option<&SessionId>)
 pub(super) fn end(state: &mut State, id: &SessionId) -> Change {
     state.identities.provider_sessions.remove(id);
     match state.identities.sessions.remove(id) {
-        Some(_) => Change::of(format!("session/{id}")),
+        Some(_) => Change::of(AuditResource::Session(id.clone())),
         None => Change::none(),
     }
 }

@@ -159,5 +159,5 @@ pub(super) fn reinstate(state: &mut State, at: Stamp, id: &str) -> Result<Change
         return Ok(Change::none());
     }
     principal::admit(state, at, id, role, Scope::Fleet);
-    Ok(Change::of(format!("principal/{id}")))
+    Ok(Change::principal(id))
 }

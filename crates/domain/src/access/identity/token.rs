@@ -101,7 +101,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
         creator: actor.to_owned(),
         expires: at.plus_millis(order.ttl_ms),
     };
-    let change = Change::of(format!("principal/{id}"));
+    let change = Change::principal(&id);
     state.identities.tokens.insert(id, token);
     Ok(change)
 }

@@ -15,6 +15,7 @@ use crate::access::{database_login, identity};
 use crate::cluster::version;
 use crate::digest::Hash;
 use crate::ids::{ApprovalId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::Command;
 use crate::machine::frozen_text::ASK_ANOTHER_PERSON;
 use crate::machine::refusal::Refusal;
@@ -118,7 +119,10 @@ impl Approval {
     }
 
     fn change(&self) -> Change {
-        Change { tenant: self.request.tenant.clone(), ..Change::of(format!("approval/{}", self.request.id)) }
+        Change {
+            tenant: self.request.tenant.clone(),
+            ..Change::of(AuditResource::Approval(self.request.id.clone()))
+        }
     }
 }
 

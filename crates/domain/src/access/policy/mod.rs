@@ -16,6 +16,7 @@ use self::approval::Approval;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::digest::{self, Hash};
 use crate::ids::{ApprovalId, Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -97,7 +98,7 @@ impl Order {
             },
             Order::RequestApproval(order) => approval::request(state, at, actor, *order),
             Order::Decide(order) => approval::decide(state, at, actor, order),
-            Order::RecordRefusal(refused) => Ok(Change::of(format!("action/{}", refused.action))),
+            Order::RecordRefusal(refused) => Ok(Change::of(AuditResource::Action(refused.action))),
         }
     }
 
@@ -154,5 +155,5 @@ fn changed(state: &mut State, name: &Name) -> Change {
     state.policies.digest = digest::of(&texts);
     state.policies.changed = state.revision.next();
     state.policy_rev += 1;
-    Change::of(format!("policy/{name}"))
+    Change::of(AuditResource::Policy(name.clone()))
 }

@@ -18,12 +18,13 @@ use crate::backup::Store;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::digest::Hash;
 use crate::ids::{Revision, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The resource name of the audit store in audit records.
+/// The resource name of the audit store in audit records and alerts.
 pub const RESOURCE: &str = "audit";
 
 /// The registry's state for the audit store.
@@ -199,19 +200,19 @@ impl Order {
             Order::Forwarded(position) => known.forwarded.advance(&position),
             Order::UseRegional(store) => {
                 return match regional::record_use(state, at, store) {
-                    true => Change::of(RESOURCE.to_owned()),
+                    true => Change::of(AuditResource::AuditStore),
                     false => Change::none(),
                 };
             }
             Order::Copied(report) => return report.apply(state, at),
             Order::Verified(attempt) => {
                 state.audit_verification.record(attempt, at);
-                return Change::of(RESOURCE.to_owned());
+                return Change::of(AuditResource::AuditStore);
             }
         }
         match *known == before {
             true => Change::none(),
-            false => Change::of(RESOURCE.to_owned()),
+            false => Change::of(AuditResource::AuditStore),
         }
     }
 

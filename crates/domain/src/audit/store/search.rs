@@ -9,6 +9,7 @@ use serde::{Serialize, Serializer};
 use crate::access::identity::profile::{self, Profile};
 use crate::audit::RecordFields;
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 
 /// The log of changes made through Reeve.
 pub const REGISTRY: &str = "registry";
@@ -97,7 +98,7 @@ impl Event {
     }
 
     fn session_owner(&self) -> Option<&str> {
-        self.resource.strip_prefix("principal/").filter(|_| self.action.starts_with("session."))
+        AuditResource::principal_in(&self.resource).filter(|_| self.action.starts_with("session."))
     }
 
     /// Adds the current name and e-mail address of the event's person.
@@ -119,7 +120,10 @@ impl Event {
     /// The details for display: the statement (or else the resource), followed by the detail.
     pub fn details(&self) -> String {
         let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
-        let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
+        let is_tenant = match AuditResource::parse(subject) {
+            AuditResource::Tenant(id) => id.as_str() == self.tenant_id,
+            _ => false,
+        };
         let user = format!("for user:{}", self.application_user);
         // Show the accessed table too: the statement may name only a view over it.
         let names_object = !self.statement.is_empty() && self.kind == "access";

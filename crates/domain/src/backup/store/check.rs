@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{RESOURCE_PREFIX, Store, store};
+use crate::backup::{Store, store};
 use crate::cluster::version::RELEASE_0_5;
 use crate::group::Member;
 use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -174,5 +175,5 @@ pub(crate) fn is_capable(member: &Member) -> bool {
 }
 
 fn changed(store: &Name) -> Change {
-    Change::of(format!("{RESOURCE_PREFIX}store/{store}/check"))
+    Change::of(AuditResource::StoreCheck(store.clone()))
 }

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::store::copy::{self as audit, Coverage};
 use crate::backup::wal_archive::Archive;
-use crate::backup::{Backup, RESOURCE_PREFIX, Status, Store, store};
+use crate::backup::{Backup, Status, Store, store};
 use crate::group::Group;
 use crate::ids::{BackupId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -241,7 +242,7 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
 
 /// The change that records progress in copying to a store.
 pub(crate) fn changed(copy: &Name) -> Change {
-    Change::of(format!("{RESOURCE_PREFIX}store/{copy}/copy"))
+    Change::of(AuditResource::StoreCopy(copy.clone()))
 }
 
 /// Validates `order.copy_of`. If the store being added is a copy, returns its original. An existing store cannot

@@ -7,10 +7,11 @@ pub mod in_use;
 
 use serde::{Deserialize, Serialize};
 
-use super::{RESOURCE_PREFIX, policy, wal_archive};
+use super::{policy, wal_archive};
 use crate::audit::store::{choose as audit_store, regional};
 use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::Operation;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -297,5 +298,5 @@ fn registry_data(state: &State, order: &Remove) -> Option<&'static str> {
 }
 
 fn changed(name: &Name) -> Change {
-    Change::of(format!("{RESOURCE_PREFIX}store/{name}"))
+    Change::of(AuditResource::BackupStore(name.clone()))
 }

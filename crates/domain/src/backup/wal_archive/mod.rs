@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 pub use self::later::LaterArchive;
 pub(crate) use self::later::adopt_later;
 use super::restore::{Restore, Source};
-use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
+use super::{DAY_MS, Store, store};
 use crate::cluster::version;
 use crate::consequence::{self, Consequence, some_names};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::group::replication::Cause;
 use crate::ids::{Epoch, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{self, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -398,7 +399,7 @@ pub(crate) fn edit(state: &mut State, at: &ArchiveRef, change: impl FnOnce(&mut 
 }
 
 fn changed(group: &Name) -> Change {
-    Change::of(format!("{RESOURCE_PREFIX}wal/{group}")).with_group(group)
+    Change::of(AuditResource::WalArchives(group.clone())).with_group(group)
 }
 
 /// Whether a store is known to hold an archive. If so, an empty folder means that the store is not mounted.

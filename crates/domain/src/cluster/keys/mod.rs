@@ -27,6 +27,7 @@ use crate::backup::Store;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::group::{Group, Member, MemberStatus};
 use crate::ids::{NodeId, Revision, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Command, Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -34,7 +35,7 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can work with a key ring.
 pub const CAPABILITY: &str = "keys";
-/// The resource name that the audit log uses for every key change.
+/// The resource name of the key ring in audit records and alerts.
 pub const RESOURCE: &str = "keys";
 /// The most keys in a ring. The ring must stay small, because each tenant's key object in a backup store holds a copy
 /// of the ring.
@@ -252,7 +253,7 @@ impl Order {
 
 fn change_if(happened: bool) -> Change {
     match happened {
-        true => Change::of(RESOURCE.to_owned()),
+        true => Change::of(AuditResource::Keys),
         false => Change::none(),
     }
 }

@@ -33,6 +33,7 @@ use crate::cluster::agent_record::{Statement, StatementBody};
 use crate::digest::{self, Hash};
 use crate::ids::{Epoch, NodeId, PlacementNumber, Revision, Stamp, TenantId};
 use crate::machine::apply::Applied;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::Answer;
 use crate::machine::event::Event;
 use crate::machine::operation;
@@ -220,7 +221,7 @@ fn record(
         actor: "founder".to_owned(),
         certificate: None,
         action: "cluster.restore".to_owned(),
-        resource: "cluster".to_owned(),
+        resource: AuditResource::Cluster.to_string(),
         outcome: "done".to_owned(),
         reason,
         request_id: String::new(),

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::audit::store::regional;
 use crate::group::replication::suspect;
 use crate::ids::NodeId;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Command, SHARED_TAG};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -93,5 +94,5 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     if !had_history && location_history::is_kept(state) {
         location_history::rebuild(state);
     }
-    Ok(Change::of("cluster".to_owned()))
+    Ok(Change::of(AuditResource::Cluster))
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::reports::is_hosted;
 pub use self::reports::{Check, Report, Reports, plan};
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -27,8 +28,6 @@ pub const CAPABILITY: &str = "integrity";
 pub const SERVER: &str = "server";
 /// The longest description of damage, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 200;
-/// The prefix of this module's resource names in audit records. The member's name follows.
-pub(crate) const RESOURCE_PREFIX: &str = "damage/";
 /// The maximum number of newly damaged databases in one command. The rest go into the next command.
 const FOUND_MAX: usize = 100;
 
@@ -84,7 +83,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, order: ReportDamage) -> Result
     if after == before {
         return Ok(Change::none());
     }
-    let change = Change::of(format!("{RESOURCE_PREFIX}{}", order.member));
+    let change = Change::of(AuditResource::Damage(order.member.clone()));
     match after.is_empty() {
         true => state.damage.remove(&order.member),
         false => state.damage.insert(order.member, after),

@@ -25,8 +25,6 @@ use crate::ids::{Epoch, Stamp};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The prefix of a mark's resource name in audit records. The group's name follows.
-pub(crate) const RESOURCE_PREFIX: &str = "wal_position/";
 /// If an election's candidate is behind the mark, the election waits this long for the former primary to report its
 /// position.
 const POSITION_WAIT_MS: u64 = 10_000;

@@ -3,14 +3,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Choice, Finding, Mark, RESOURCE_PREFIX, Record, Resumed, needs_election, ways_back_with_standbys,
-};
+use super::{Choice, Finding, Mark, Record, Resumed, needs_election, ways_back_with_standbys};
 use crate::backup::wal_archive::{self, ArchiveRef};
 use crate::cluster::version::RELEASE_0_4;
 use crate::group::replication::{Cause, Election, Transition};
 use crate::group::{Group, primary_opening};
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::operation;
 use crate::machine::refusal::Refusal;
@@ -48,7 +47,7 @@ impl Order {
                     return Ok(Change::none());
                 }
                 edit(state, &group, |record| record.mark = mark);
-                Ok(Change::of(format!("{RESOURCE_PREFIX}{group}")))
+                Ok(Change::of(AuditResource::WalPosition(group)))
             }
             Order::Found { group, member, finding } => {
                 if state.group(&group)?.primary != member || super::finding(state, &group) == Some(&finding) {

@@ -8,6 +8,7 @@ use super::Reports;
 use super::disk::{Disk, Purpose};
 use crate::group::Group;
 use crate::ids::Stamp;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
@@ -42,7 +43,7 @@ pub(super) fn report(state: &mut State, report: Report) -> Result<Change, Refusa
     if state.shortages.get(&report.group) == report.shortage.as_ref() {
         return Ok(Change::none());
     }
-    let change = Change::of(format!("group/{}", report.group));
+    let change = Change::of(AuditResource::Group(report.group.clone()));
     match report.shortage {
         Some(shortage) => state.shortages.insert(report.group, shortage),
         None => state.shortages.remove(&report.group),

@@ -9,6 +9,7 @@ use crate::access::principal::Validity;
 use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateReadOnlyLogin, ReadCredential};
 use crate::cluster::version::{OLDEST, RELEASE_0_1};
 use crate::ids::TenantId;
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::{Change, State};
 
 /// A credential is about to be returned.
@@ -34,7 +35,7 @@ pub const SNAPSHOT_KEEP: &str = "snapshot.keep";
 pub struct AuditOnly {
     /// The action's name, such as "credential.read" or "certificate.issue".
     pub action: String,
-    pub resource: String,
+    pub resource: AuditResource,
     /// The tenant whose audit shard gets the record. `None` means the fleet's shard.
     pub tenant: Option<TenantId>,
     /// Identifies the object, for example by a version or a serial number.
@@ -47,8 +48,8 @@ pub struct AuditOnly {
 
 impl AuditOnly {
     pub(super) fn apply(self, state: &mut State) -> (Change, Answer) {
-        if let Some((principal, validity)) = self.resource.strip_prefix("principal/").zip(self.validity) {
-            state.certificates.insert(principal.to_owned(), validity);
+        if let (AuditResource::Principal(principal), Some(validity)) = (&self.resource, self.validity) {
+            state.certificates.insert(principal.clone(), validity);
         }
         let mut change = Change::of(self.resource);
         change.tenant = self.tenant;

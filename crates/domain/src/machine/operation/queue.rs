@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::deleted;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{Goal, Kind, Lock, Operation, Status, executor, report, task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -127,7 +128,7 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
     }
     state.cluster.limits = Some(order.limits).filter(|limits| *limits != Limits::default());
     begin_ready(state, at);
-    Ok(Change::of("operations/limits".to_owned()))
+    Ok(Change::of(AuditResource::OperationLimits))
 }
 
 /// Starts a queued operation although its region is at the concurrency limit. The leader proposes this command when

@@ -18,6 +18,7 @@ use crate::digest::{self, Hash};
 use crate::group::replication::{Phase, Replication};
 use crate::group::{Group, Region, config};
 use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, TenantId, TokenId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{self, Limits, Operation, Priority};
 use crate::machine::refusal::Refusal;
 use crate::machine::request::Requests;
@@ -284,7 +285,7 @@ pub const ENDED_MAX: usize = 1_000;
 pub struct Change {
     /// False if the command was a repeat or changed nothing. It then gets no revision and no audit record.
     pub happened: bool,
-    pub resource: String,
+    pub resource: AuditResource,
     pub tenant: Option<TenantId>,
     pub operation: Option<OperationId>,
     pub group: Option<Name>,
@@ -296,19 +297,24 @@ impl Change {
         Change::default()
     }
 
-    /// The resource with this name changed.
-    pub fn of(resource: String) -> Change {
+    /// A resource changed.
+    pub fn of(resource: AuditResource) -> Change {
         Change { happened: true, resource, ..Change::default() }
     }
 
     /// A tenant changed.
     pub fn tenant(id: &TenantId) -> Change {
-        Change { tenant: Some(id.clone()), ..Change::of(["tenant/", id.as_str()].concat()) }
+        Change { tenant: Some(id.clone()), ..Change::of(AuditResource::Tenant(id.clone())) }
     }
 
     /// A group changed.
     pub fn group(name: &Name) -> Change {
-        Change { group: Some(name.clone()), ..Change::of(format!("group/{name}")) }
+        Change { group: Some(name.clone()), ..Change::of(AuditResource::Group(name.clone())) }
+    }
+
+    /// A principal changed.
+    pub fn principal(id: &str) -> Change {
+        Change::of(AuditResource::Principal(id.to_owned()))
     }
 
     /// Records that this operation changed too.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::report::{RaisedAlert, raise};
 use super::{Kind, id};
 use crate::ids::{AlertId, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
@@ -63,7 +64,7 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
         (!order.undo).then(|| AlertAcknowledgement { by: by.to_owned(), at, note: order.note });
     alert.modified = state.revision.next();
     state.alerts.insert(order.alert.clone(), alert);
-    Ok(Change::of(format!("alert/{}", order.alert)))
+    Ok(Change::of(AuditResource::Alert(order.alert)))
 }
 
 /// Raises the test alert. Refuses if one is already open.
@@ -87,7 +88,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
             detail: order.note,
         },
     );
-    Ok((Change::of(format!("alert/{id}")), id))
+    Ok((Change::of(AuditResource::Alert(id.clone())), id))
 }
 
 fn check(note: &str) -> Result<(), Refusal> {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, id};
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -113,7 +114,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
     }
     forget_oldest(state);
     Ok(match happened {
-        true => Change::of("alerts".to_owned()),
+        true => Change::of(AuditResource::Alerts),
         false => Change::none(),
     })
 }
@@ -245,5 +246,5 @@ pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change,
         return Ok(Change::none());
     }
     state.alerts_told = Some(order.through);
-    Ok(Change::of("alerts".to_owned()))
+    Ok(Change::of(AuditResource::Alerts))
 }

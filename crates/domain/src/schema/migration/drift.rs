@@ -7,6 +7,7 @@ use super::migrate::is_in_use;
 use super::{clip, versions};
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{
     Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status,
@@ -63,7 +64,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
             versions::pushed(state, name)?;
             let tenants = state.tenants.values().filter(|t| t.schema.channel == *name && is_in_use(t));
             let tenants = tenants.filter(|t| !state.migrations.leaves_out(&t.id));
-            (tenants.map(|t| t.id.clone()).collect(), Change::of(format!("schema/{name}")))
+            (tenants.map(|t| t.id.clone()).collect(), Change::of(AuditResource::Channel(name.clone())))
         }
         Request::Tenant(id) => {
             CheckDrift::default().check(state, id)?;
@@ -71,7 +72,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
         }
         Request::Scheduled(ids) => {
             let known = ids.iter().filter(|id| state.tenants.contains_key(*id));
-            (known.cloned().collect(), Change::of("schemas".to_owned()))
+            (known.cloned().collect(), Change::of(AuditResource::Channels))
         }
     };
     state.migrations.drift_requests.extend(tenants);

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::edit::{self, Edit};
 use super::report::{self, Report};
 use super::{
-    CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, RESOURCE_PREFIX, Sink, Source, Spec, Stream,
-    TABLES_MAX, status,
+    CAPABILITY, Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, Sink, Source, Spec, Stream, TABLES_MAX, status,
 };
 use crate::audit::detail;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, StreamId, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement};
 use crate::machine::operation::Task;
 use crate::machine::refusal::Refusal;
@@ -314,5 +314,5 @@ fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
 }
 
 pub(super) fn change_of(id: &StreamId, tenant: Option<TenantId>) -> Change {
-    Change { tenant, ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
+    Change { tenant, ..Change::of(AuditResource::Stream(id.clone())) }
 }

@@ -3,10 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cdc, EDIT_CAPABILITY, RESOURCE_PREFIX, Sink, Stream, status};
+use super::{Cdc, EDIT_CAPABILITY, Sink, Stream, status};
 use crate::cluster::version;
 use crate::group::Group;
 use crate::ids::{Stamp, StreamId, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 use crate::values::{Name, Slug};
@@ -119,6 +120,6 @@ pub(super) fn expire(state: &mut State, at: Stamp) -> Change {
     forget(&mut state.cdc, |ended| ended.has_expired(at));
     match state.cdc.ended.len() == before {
         true => Change::none(),
-        false => Change::of(format!("{RESOURCE_PREFIX}ended")),
+        false => Change::of(AuditResource::EndedStreams),
     }
 }

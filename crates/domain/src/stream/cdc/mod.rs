@@ -25,6 +25,7 @@ pub use command::Order;
 use crate::cluster::version;
 use crate::digest;
 use crate::ids::{Epoch, Revision, Stamp, StreamId, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::values::Name;
@@ -48,8 +49,6 @@ pub const RULES_BYTES_MAX: usize = 1_280 << 10;
 /// receive the rules of all their streams in every message.
 const TABLES_MAX_0_2: usize = 200;
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
-/// The prefix of a stream's resource name in audit records.
-pub const RESOURCE_PREFIX: &str = "cdc/";
 /// The reason for a gap after a move.
 const MOVED: &str = "the tenant moved to another group";
 
@@ -229,9 +228,11 @@ impl Cdc {
 
     /// The hash for an audit record about `resource`.
     /// Other definitions' rules are left out, since they may take megabytes.
-    pub(crate) fn digest(&self, resource: &str) -> digest::Hash {
-        let id = StreamId::parse(resource.trim_start_matches(RESOURCE_PREFIX)).ok();
-        let named = id.and_then(|id| self.definitions.get(&id));
+    pub(crate) fn digest(&self, resource: &AuditResource) -> digest::Hash {
+        let named = match resource {
+            AuditResource::Stream(id) => self.definitions.get(id),
+            _ => None,
+        };
         let others = self.definitions.iter();
         let others =
             others.map(|(id, known)| (id, known.accepted, known.edits.changed, known.edits.pending()));
@@ -343,7 +344,7 @@ pub fn id_from(seed: &impl Serialize) -> StreamId {
 
 /// The associated data with which a definition's secrets are encrypted.
 pub fn secrets_place(id: &StreamId) -> String {
-    format!("{RESOURCE_PREFIX}{id}")
+    format!("cdc/{id}")
 }
 
 /// The sinks that get a tenant's rows, whether or not their streams run now.

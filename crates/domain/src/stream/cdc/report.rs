@@ -7,9 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::status::Phase;
-use super::{Position, RESOURCE_PREFIX, Refused, Stream, edit, last_event};
+use super::{Position, Refused, Stream, edit, last_event};
 use crate::group::replication::Lsn;
 use crate::ids::{Stamp, StreamId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
@@ -224,7 +225,7 @@ pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
     edit::prune(&mut state.cdc);
     match state.cdc == before {
         true => Change::none(),
-        false => Change::of(format!("{RESOURCE_PREFIX}agent/{}", report.agent)),
+        false => Change::of(AuditResource::AgentStreams(report.agent)),
     }
 }
 

@@ -22,6 +22,7 @@ use crate::access::principal::Principal;
 use crate::access::role::Role;
 use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -35,8 +36,6 @@ pub use update::{Rotation, Update};
 pub const WEBHOOKS_MAX: usize = 32;
 /// How long a webhook must keep failing before its alert is raised.
 pub const ALERT_AFTER_MS: u64 = 300_000;
-/// The prefix of this module's resource names in audit records.
-pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
 
 /// Everything about webhooks in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,10 +187,10 @@ impl Webhook {
 
 impl Order {
     pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
-        let changed = |name: &Name| Change::of(format!("{RESOURCE_PREFIX}hook/{name}"));
+        let changed = |name: &Name| Change::of(AuditResource::Webhook(name.clone()));
         match self {
             Order::ChangeAllowedHosts { add, remove } => match state.allowed_hosts.change(&add, &remove) {
-                Ok(true) => Ok(Change::of(format!("{RESOURCE_PREFIX}allowed-hosts"))),
+                Ok(true) => Ok(Change::of(AuditResource::AllowedHosts)),
                 Ok(false) => Ok(Change::none()),
                 Err((field, why)) => Err(Refusal::field(field, why)),
             },

@@ -8,6 +8,7 @@ use super::{
     CLOSED_MAX, CheckCoverage, DETAIL_BYTES_MAX, Finding, OPEN_MAX, ObservedFinding, Rule, SUBJECT_BYTES_MAX,
 };
 use crate::ids::{FindingId, Stamp};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::audit_summary;
 use crate::machine::frozen_text::{ORPHANED, ORPHANED_DATABASE};
 use crate::machine::refusal::Refusal;
@@ -112,7 +113,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Cha
     }
     forget_oldest(state);
     Ok(match happened {
-        true => Change::of(format!("isolation/{agent}")),
+        true => Change::of(AuditResource::Findings(agent)),
         false => Change::none(),
     })
 }

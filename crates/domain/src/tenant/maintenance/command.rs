@@ -6,11 +6,12 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::task::Maintain;
-use super::{Job, Kind, OPEN_MAX, Outcome, RESOURCE_PREFIX, Run, TenantResult, edit, get, open};
+use super::{Job, Kind, OPEN_MAX, Outcome, Run, TenantResult, edit, get, open};
 use crate::access::role::Action::ChangeTenant;
 use crate::cluster::version::RELEASE_0_3;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Answer, Description, Effect, Requirement};
 use crate::machine::operation::{self, Cancel, Goal};
 use crate::machine::refusal::Refusal;
@@ -152,7 +153,7 @@ fn not_started(refusal: &Refusal) -> TenantResult {
 }
 
 fn changed(id: &MaintenanceId, only_tenant: Option<&TenantId>) -> Change {
-    Change { tenant: only_tenant.cloned(), ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
+    Change { tenant: only_tenant.cloned(), ..Change::of(AuditResource::Maintenance(id.clone())) }
 }
 
 /// Starts a run. A tenant that cannot be maintained is marked as failed at once. If no tenant can be maintained, the

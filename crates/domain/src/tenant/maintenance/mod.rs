@@ -31,8 +31,6 @@ pub const TENANTS_MAX: usize = 20_000;
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
 /// The text that must be typed to confirm a job that blocks the application.
 pub const CONFIRMATION: &str = "full";
-/// The prefix of this module's resource names in audit records. The run's id follows.
-pub(crate) const RESOURCE_PREFIX: &str = "maintenance/";
 const OPEN_MAX: usize = 64;
 /// How many ended runs are kept in State.
 const ENDED_MAX: usize = 50;

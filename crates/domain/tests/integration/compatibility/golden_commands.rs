@@ -13,6 +13,7 @@ use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{Advance, Durability, Lsn, Transition};
 use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
 use reeve_domain::ids::{AlertId, FindingId, TokenId};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::machine::operation::{
@@ -157,7 +158,7 @@ fn commands() -> Vec<Command> {
         Command::CancelOperation(Cancel { operation, reason: "by mistake".into() }),
         Command::Witness(AuditOnly {
             action: "credential.read".into(),
-            resource: format!("tenant/{tenant}"),
+            resource: AuditResource::Tenant(tenant.clone()),
             tenant: Some(tenant),
             detail: "v1 slot a".into(),
             validity: None,
@@ -391,7 +392,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     });
     let certificate = Command::Witness(AuditOnly {
         action: "certificate.issue".into(),
-        resource: format!("principal/{ADMIN}"),
+        resource: AuditResource::Principal(ADMIN.into()),
         tenant: None,
         detail: "serial 01 client".into(),
         validity: Some(Validity { issued: Stamp(1_000), expires: Stamp(2_000) }),

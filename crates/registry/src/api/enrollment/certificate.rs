@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use reeve_domain::access::principal::Validity;
 use reeve_domain::access::role::Action;
 use reeve_domain::cluster::version;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Stamp};
 use reeve_pki::{Certificate, SpiffeId, Usage, ca};
@@ -88,7 +89,7 @@ async fn issue(
     let leaf = leaf(&chain)?;
     let witness = AuditOnly {
         action: CERTIFICATE_ISSUE.to_owned(),
-        resource: format!("principal/{principal}"),
+        resource: AuditResource::Principal(principal.to_owned()),
         tenant: None,
         detail: format!("serial {} {what}", hex::encode(&leaf.serial)),
         validity: is_tracked.then(|| validity(&leaf)),

@@ -5,6 +5,7 @@ use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::integrity::{CAPABILITY, SERVER};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Refusal, State, Tenant, TenantId};
 use reeve_proto::error::{self, Reason};
@@ -76,7 +77,10 @@ impl IntegrityService for IntegrityHandler {
         let permit = policy::authorize_role(&state, &call.caller, call.action())?.permit(&state, tenant)?;
         let record = AuditOnly {
             action: policy::INTEGRITY_CHECK.to_owned(),
-            resource: tenant.map_or_else(|| format!("group/{}", group.name), |id| format!("tenant/{id}")),
+            resource: match tenant {
+                Some(id) => AuditResource::Tenant(id.clone()),
+                None => AuditResource::Group(group.name.clone()),
+            },
             tenant: tenant.cloned(),
             detail: String::new(),
             validity: None,

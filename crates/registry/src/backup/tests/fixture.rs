@@ -9,6 +9,7 @@ use reeve_domain::audit::Seed;
 use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::group::Region;
 use reeve_domain::ids::TokenId;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::values::Name;
@@ -77,7 +78,7 @@ impl TestRegistry {
         }
         world.ask(Command::Witness(AuditOnly {
             action: "snapshot.save".into(),
-            resource: "cluster".into(),
+            resource: AuditResource::Cluster,
             tenant: None,
             detail: String::new(),
             validity: None,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use reeve_domain::Command;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_storage::store::{Reason, S3Settings};
 use reeve_support::s3::{ACCESS_KEY, Fault, Options, Rule, SECRET_KEY, Server};
@@ -55,7 +56,7 @@ fn large() -> TestRegistry {
     for _ in 0..36 {
         world.ask(Command::Witness(AuditOnly {
             action: "snapshot.save".into(),
-            resource: "cluster".into(),
+            resource: AuditResource::Cluster,
             tenant: None,
             detail: "x".repeat(512 << 10),
             validity: None,

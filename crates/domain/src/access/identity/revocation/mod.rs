@@ -68,7 +68,7 @@ impl Revoke {
         for id in reach.kept.intersection(&self.keep) {
             has_changed |= owner::replace(state, id, &reach.lost, &next);
         }
-        Ok(if has_changed { Change::of(format!("principal/{}", self.principal)) } else { Change::none() })
+        Ok(if has_changed { Change::principal(&self.principal) } else { Change::none() })
     }
 
     pub(super) fn summary(&self) -> String {

@@ -44,13 +44,11 @@ pub use self::waves::{Canary, WAVES_MAX, WaveRule};
 use super::migrate::LockLimits;
 use crate::digest::{self, Hash};
 use crate::ids::{OperationId, Revision, RolloutId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
-
-/// The prefix of a rollout's resource name in audit records.
-pub(crate) const RESOURCE_PREFIX: &str = "rollout/";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -192,7 +190,7 @@ impl Rollout {
 
     fn store(self, state: &mut State) -> Change {
         new_tenants::follow(state, &self);
-        let change = Change::of(format!("{RESOURCE_PREFIX}{}", self.id));
+        let change = Change::of(AuditResource::Rollout(self.id.clone()));
         state.migrations.rollouts.insert(self.id.clone(), Arc::new(self));
         change
     }

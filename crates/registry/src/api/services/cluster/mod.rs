@@ -6,6 +6,7 @@ pub(crate) mod save_snapshot;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::access::principal::{JoinKind, NodeAddresses};
 use reeve_domain::consequence::Kind;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, NodeId, Refusal, Versions};
 use reeve_proto::error::{self, Reason};
@@ -191,7 +192,7 @@ impl ClusterService for ClusterHandler {
         }
         let witness = AuditOnly {
             action: LEADER_TRANSFER.to_owned(),
-            resource: format!("node/{transfer_target}"),
+            resource: AuditResource::Node(NodeId(transfer_target)),
             tenant: None,
             detail: format!("from node {}", self.ctx.node_id()),
             validity: None,

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
 use reeve_proto::error::{self, Reason};
@@ -31,7 +32,7 @@ pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let witness = AuditOnly {
         action: SNAPSHOT_SAVE.to_owned(),
-        resource: "cluster".to_owned(),
+        resource: AuditResource::Cluster,
         tenant: None,
         detail: format!("through node {}", ctx.node_id()),
         validity: None,

@@ -5,6 +5,7 @@
 //! holder of the credential until the process releases the credential.
 
 use reeve_domain::access::role::{Action, Role};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::operation::{self, DesiredChange};
 use reeve_domain::relocation::server_settings;
@@ -74,7 +75,7 @@ pub(super) async fn give(
         true => Command::ReadCredential(CredentialRead { tenant: id.clone(), slot, version, instance }),
         false => Command::Witness(AuditOnly {
             action: CREDENTIAL_READ.to_owned(),
-            resource: format!("tenant/{id}"),
+            resource: AuditResource::Tenant(id.clone()),
             tenant: Some(id.clone()),
             detail: format!("v{version} slot {}", slot.letter()),
             validity: None,

@@ -9,6 +9,7 @@ use reeve_domain::access::policy::approval::READ_ERRORS;
 use reeve_domain::backup::restore::Purpose;
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::{Member, usage};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::frozen_text;
 use reeve_domain::machine::operation::{Goal, StepAssignee, Task};
@@ -142,7 +143,7 @@ pub(super) async fn cancel(
     let verb = if wire.terminate { "terminate" } else { "cancel" };
     let record = AuditOnly {
         action: policy::SESSION_CANCEL.to_owned(),
-        resource: format!("tenant/{}", tenant.id),
+        resource: AuditResource::Tenant(tenant.id.clone()),
         tenant: Some(tenant.id.clone()),
         detail: format!("{verb} {} on {name}", wire.pid),
         validity: None,
@@ -225,7 +226,7 @@ pub(super) async fn read_errors(
     }
     let record = AuditOnly {
         action: READ_ERRORS.to_owned(),
-        resource: format!("tenant/{}", subject.owner),
+        resource: AuditResource::Tenant(subject.owner.clone()),
         tenant: Some(subject.owner.clone()),
         detail: reason,
         validity: None,

@@ -5,6 +5,7 @@ use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_domain::Command;
 use reeve_domain::group::{Member, usage};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::values::Name;
 use reeve_proto::{error, v1};
@@ -52,7 +53,7 @@ pub(super) async fn end(
     let names: Vec<String> = members.iter().map(|member| member.name.to_string()).collect();
     let record = AuditOnly {
         action: policy::SESSION_CANCEL.to_owned(),
-        resource: format!("tenant/{}", tenant.id),
+        resource: AuditResource::Tenant(tenant.id.clone()),
         tenant: Some(tenant.id.clone()),
         detail: format!("terminate application {application:?} on {}", names.join(", ")),
         validity: None,

@@ -101,7 +101,7 @@ pub struct RecordStore {
     folder: PathBuf,
     agent: String,
     verifier: RecordVerifier,
-    held: Mutex<BTreeMap<String, RecordSummary>>,
+    held: Mutex<BTreeMap<Subject, RecordSummary>>,
     /// Held while a record is written, so that an older record never overwrites a newer record.
     writing: Mutex<()>,
     _lock: File,
@@ -127,7 +127,7 @@ impl RecordStore {
             };
             match verifier.open_stored(&signed) {
                 Ok((statement, _)) => {
-                    held.insert(statement.said.subject().to_string(), RecordSummary::of(&statement));
+                    held.insert(statement.said.subject(), RecordSummary::of(&statement));
                 }
                 Err(error) => {
                     warn!(path = %path.display(), %error, "a record failed verification; requesting it again");
@@ -154,7 +154,7 @@ impl RecordStore {
         let _writing = self.writing.lock();
         let subject = statement.said.subject();
         let revision = statement.revision.0;
-        let known = self.held.lock().get(&subject.to_string()).map(|held| held.revision);
+        let known = self.held.lock().get(&subject).map(|held| held.revision);
         if known.is_some_and(|known| known >= revision) {
             return Ok(false);
         }
@@ -166,7 +166,7 @@ impl RecordStore {
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         let path = self.path(&subject);
         disk::write_durably(&path, &bytes).map_err(|source| Error::Disk { path, source })?;
-        self.held.lock().insert(subject.to_string(), RecordSummary::of(&statement));
+        self.held.lock().insert(subject, RecordSummary::of(&statement));
         Ok(true)
     }
 
@@ -186,8 +186,7 @@ impl RecordStore {
         }
         let oldest = held.iter().filter(|(_, held)| held.gone).min_by_key(|(_, held)| held.revision);
         let subject = oldest.map(|(subject, _)| subject.clone()).ok_or(Error::Full)?;
-        let id = subject.trim_start_matches("tenant/");
-        let path = self.folder.join(format!("{id}.record"));
+        let path = self.path(&subject);
         fs::remove_file(&path).map_err(|source| Error::Disk { path, source })?;
         held.remove(&subject);
         Ok(())
@@ -197,7 +196,7 @@ impl RecordStore {
     pub fn held(&self) -> Vec<HeldRecord> {
         let held = self.held.lock();
         let all = held.iter().map(|(subject, held)| HeldRecord {
-            subject: subject.clone(),
+            subject: subject.to_string(),
             revision: held.revision,
             gone: held.gone,
         });
@@ -262,29 +261,25 @@ impl RecordWriter {
     /// The tenants that have a record. The flag is true for a deleted tenant.
     pub fn tenants(&self) -> Vec<(TenantId, bool)> {
         let held = self.store.held.lock();
-        let ids = held.iter().filter_map(|(subject, held)| {
-            let id = TenantId::parse(subject.strip_prefix("tenant/")?).ok()?;
-            Some((id, held.gone))
-        });
+        let ids = held.iter().filter_map(|(subject, held)| Some((subject.tenant()?.clone(), held.gone)));
         ids.collect()
     }
 
     /// Tenants whose record places them on a group other than this agent's.
     pub fn departed(&self) -> BTreeSet<TenantId> {
         let held = self.store.held.lock();
-        let groups = held.iter().filter(|(subject, _)| subject.starts_with("group/"));
+        let groups = held.iter().filter(|(subject, _)| matches!(subject, Subject::Group(_)));
         let Some((_, own)) = groups.max_by_key(|(_, held)| held.revision) else {
             return BTreeSet::new();
         };
         let elsewhere = held.iter().filter(|(_, held)| !held.gone && held.group != own.group);
-        elsewhere.filter_map(|(subject, _)| TenantId::parse(subject.strip_prefix("tenant/")?).ok()).collect()
+        elsewhere.filter_map(|(subject, _)| subject.tenant().cloned()).collect()
     }
 
     /// The summary of a tenant's record. `None` unless the tenant is hosted here.
     pub fn tenant_summary(&self, tenant: &TenantId) -> Option<TenantSummary> {
         let held = self.store.held.lock();
-        let subject = Subject::Tenant(tenant.clone()).to_string();
-        held.get(&subject)?.tenant_summary.clone()
+        held.get(&Subject::Tenant(tenant.clone()))?.tenant_summary.clone()
     }
 
     /// Three counts of records: how many are on disk, how many this process has saved, and how many it has failed to

@@ -125,6 +125,15 @@ pub enum Subject {
     Tenant(TenantId),
 }
 
+impl Subject {
+    pub fn tenant(&self) -> Option<&TenantId> {
+        match self {
+            Subject::Group(_) => None,
+            Subject::Tenant(id) => Some(id),
+        }
+    }
+}
+
 impl std::fmt::Display for Subject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

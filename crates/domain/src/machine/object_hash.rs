@@ -6,6 +6,7 @@ use crate::cluster::version::RELEASE_0_3;
 use crate::digest::{self, Hash};
 use crate::machine::audit_resource::AuditResource;
 use crate::machine::state::pieces::TenantRow;
+use crate::machine::state::tenant_maps::TenantMaps;
 use crate::machine::state::{Change, State};
 use crate::relocation::evacuation;
 use crate::tenant::Tenant;
@@ -106,12 +107,37 @@ fn with_group_maps(state: &State, change: &Change, hash: Hash) -> Hash {
 
 /// Hashes the tenant, the operation and the group that a change names.
 fn of_rows(state: &State, change: &Change) -> Hash {
+    // Nodes of two releases must compute the same hash, so a map is added only from a new cluster version on.
+    let TenantMaps {
+        locales,
+        // No release hashes these.
+        database_settings: _,
+        tenant_limits: _,
+        adoptions: _,
+        copy_origins: _,
+        copies: _,
+        skipping_rollouts: _,
+        // These are hashed for resources of their own.
+        encrypted: _,
+        backups: _,
+        // These record what has happened to a tenant, not how it is set up.
+        tenant_schemas: _,
+        drift_requests: _,
+        holders: _,
+        readers: _,
+        logins: _,
+        location_history: _,
+        former_sinks: _,
+        left_databases: _,
+        erasures: _,
+        deleted_resources: _,
+    } = state.tenant_maps();
     let tenant = change.tenant.as_ref().and_then(|id| state.tenants.get(id));
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
     let group = change.group.as_ref().and_then(|name| state.groups.get(name));
     let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
     let config = change.group.as_ref().and_then(|name| state.group_configs.get(name));
-    let locale = change.tenant.as_ref().and_then(|id| state.locales.get(id));
+    let locale = change.tenant.as_ref().and_then(|id| locales.get(id));
     if let Some(replication) = change.group.as_ref().and_then(|name| state.replication.get(name)) {
         return digest::of(&(&change.resource, tenant, operation, group, config, locale, replication));
     }

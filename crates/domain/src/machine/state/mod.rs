@@ -2,6 +2,7 @@
 
 pub(super) mod packed;
 pub mod pieces;
+pub mod tenant_maps;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -501,16 +502,7 @@ impl State {
             placed.remove(id);
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
-        self.holders.remove(id);
-        self.readers.forget(id);
-        self.tenant_limits.remove(id);
-        let logins = std::mem::take(&mut self.logins).into_iter();
-        self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
-        self.locales.remove(id);
-        self.adoptions.remove(id);
-        self.masks.copies.remove(id);
-        self.database_settings.remove(id);
-        self.migrations.remove_tenant(id);
+        self.tenant_maps_mut().remove(id);
         crate::schema::migration::new_versions::release(self, &tenant.schema.channel);
         crate::tenant::maintenance::remove_tenant(self, at, id);
         self.tombstones.insert(id.clone(), at);

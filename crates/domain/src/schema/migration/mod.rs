@@ -291,7 +291,8 @@ impl Migrations {
         }
     }
 
-    pub(crate) fn remove_tenant(&mut self, tenant: &TenantId) {
+    /// Forgets what is known about a tenant's schema in its present channel.
+    pub(crate) fn forget_schema(&mut self, tenant: &TenantId) {
         self.tenants.remove(tenant);
         self.drift_requests.remove(tenant);
     }

@@ -40,9 +40,10 @@ impl Readers {
 
     /// Call this when a tenant's password is replaced, or the tenant is removed.
     pub(crate) fn forget(&mut self, tenant: &TenantId) {
-        self.principals.remove(tenant);
-        self.saved.remove(tenant);
-        self.exposed.remove(tenant);
+        let Readers { since: _, principals, saved, exposed } = self;
+        principals.remove(tenant);
+        saved.remove(tenant);
+        exposed.remove(tenant);
     }
 }
 

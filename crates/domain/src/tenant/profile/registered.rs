@@ -3,8 +3,8 @@
 //! Restores in place, moves and recoveries keep the tenant's id, and with it all of this. Whatever makes a new row for
 //! a tenant must pass it on: a copy, an undelete, a reclaim, and a registry's restore from agents' records.
 //!
-//! Passwords, personal logins, change streams and findings belong to one id and are not passed on. Neither is an
-//! adoption, which belongs to one database.
+//! Passwords, change streams and findings belong to one id and are not passed on. [`Registered::of`] lists what else
+//! is not.
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use crate::cluster::version::RELEASE_0_5;
 use crate::group::external::features::{self, Feature};
 use crate::ids::TenantId;
 use crate::machine::state::State;
+use crate::machine::state::tenant_maps::TenantMaps;
 use crate::tenant::database_settings::DatabaseSettings;
 use crate::tenant::limits::Limits;
 use crate::values::Name;
@@ -42,21 +43,45 @@ pub struct Registered {
 impl Registered {
     /// Reads the facts of a tenant, which may have been deleted.
     pub fn of(state: &State, id: &TenantId) -> Registered {
+        let TenantMaps {
+            locales,
+            database_settings,
+            tenant_limits,
+            encrypted,
+            copy_origins,
+            copies,
+            skipping_rollouts,
+            backups,
+            // These describe one database. Agents' records hold the adoption in a field of its own.
+            adoptions: _,
+            tenant_schemas: _,
+            drift_requests: _,
+            // These belong to one id's passwords and roles.
+            holders: _,
+            readers: _,
+            logins: _,
+            // These are the history of one id. An undelete passes on the visits with `location_history::inherit`.
+            location_history: _,
+            former_sinks: _,
+            left_databases: _,
+            erasures: _,
+            deleted_resources: _,
+        } = state.tenant_maps();
         let (locale, database_settings, limits) = match deleted::get(state, id).map(|gone| &gone.profile) {
             Some(profile) => {
                 (profile.locale.as_ref(), Some(&profile.database_settings), profile.limits.as_ref())
             }
-            None => (state.locales.get(id), state.database_settings.get(id), state.tenant_limits.get(id)),
+            None => (locales.get(id), database_settings.get(id), tenant_limits.get(id)),
         };
         Registered {
             locale: locale.cloned(),
             database_settings: database_settings.cloned().unwrap_or_default(),
             limits: limits.copied(),
-            encrypted: state.encryption.tenants.contains(id),
-            backup_policy: state.backups.get(id).and_then(|catalog| catalog.policy),
-            is_copy: state.cdc.copies.contains(id),
-            skips_rollouts: state.migrations.leaves_out(id),
-            copy_of: state.masks.copies.get(id).map(|copy| TenantCopy { expires: None, ..copy.clone() }),
+            encrypted: encrypted.contains(id),
+            backup_policy: backups.get(id).and_then(|catalog| catalog.policy),
+            is_copy: copies.contains(id),
+            skips_rollouts: skipping_rollouts.contains(id),
+            copy_of: copy_origins.get(id).map(|copy| TenantCopy { expires: None, ..copy.clone() }),
         }
     }
 

@@ -108,7 +108,7 @@ chaos: ## inject random faults for MINUTES (10) from SEED; a failed round prints
 
 sim: ## run SEEDS (1000) simulations, starting at SEED (1); a failed run prints how to reproduce it
 	@SIM_SEEDS="$(or $(SEEDS),1000)" SIM_SEED="$(or $(SEED),1)" \
-		cargo test --locked --quiet --profile sim -p reeve-consensus --features mutants --lib sim::seeds::random_faults -- --nocapture
+		cargo test --locked --quiet --profile sim -p reeve-consensus --features mutants --lib sim::seeds::long::random_faults -- --nocapture
 
 deny: ## check the dependencies' licences, sources and bans
 	@scripts/deny.sh

@@ -15,7 +15,7 @@ cd "$(dirname "$0")/.."
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 export CARGO_TARGET_DIR
 
-needs_node='kind(test) & test(/^(console|node_package|rest|sign_in)::|^packages::(clients|fifty)_|::spectral_/)'
+needs_node='kind(test) & test(/^(long::)?(console|node_package|rest|sign_in)::|^packages::(long::)?(clients|fifty)_|::spectral_/)'
 tier=quick
 shard=
 only_failed=false
@@ -204,7 +204,7 @@ install_key_services() {
 run_newest() {
     local bin status=0 none=fail
     local tests='package(=reeve-agent) | package(=reeve-database) | package(=reeve-system) & test(/^external::/)'
-    tests+=' | package(=reeve-deploy) & test(/^lifecycle::(a_few|many)_seeds_/)'
+    tests+=' | package(=reeve-deploy) & test(/^lifecycle::(a_few|long::many)_seeds_/)'
     bin=$(scripts/postgres.sh) || status=$?
     if [ $status = 3 ]; then
         echo "the agent's tests on PostgreSQL 18: install the package postgresql-18, or micromamba" >>"$REEVE_NOT_PLAYED"

@@ -18,6 +18,7 @@ mod health;
 mod instance;
 mod integrity;
 mod last_release;
+mod long;
 mod migrations;
 mod online_copy;
 mod restore;

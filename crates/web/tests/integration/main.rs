@@ -5,7 +5,7 @@
 mod compatibility;
 mod documents;
 mod fixture;
-mod fuzz;
 mod listener;
+mod long;
 mod proxy;
 mod rest;

@@ -170,21 +170,6 @@ fn both_checkers_agree_on_thousands_of_small_histories() {
 }
 
 #[test]
-fn long_history_is_checked_and_its_contradiction_reported() {
-    let mut chance = StdRng::seed_from_u64(1);
-    let mut events = truthful(&mut chance, 10_000, 10, 2_000);
-    assert_eq!(check::<Register>(&events), Verdict::Linearizable);
-    let lied =
-        events.iter().rposition(|event| matches!(event.response(), Some(OpResult::Value { .. }))).unwrap();
-    let Completion::Known { said: response, .. } = &mut events[lied].answer else { unreachable!() };
-    *response = OpResult::Value { value: "never written".into(), changed: 3 };
-    let Verdict::Not(found) = check::<Register>(&events) else {
-        panic!("the corrupted history was accepted")
-    };
-    assert!(found.to_string().contains("never written"), "{found}");
-}
-
-#[test]
 fn keys_are_checked_separately_and_a_history_round_trips_as_lines() {
     let mut other = write(2, "b", 11, 5, 12);
     other.key = "bach-mai".into();
@@ -193,4 +178,25 @@ fn keys_are_checked_separately_and_a_history_round_trips_as_lines() {
     let lines = super::history::to_lines(&events).unwrap();
     let again: Vec<RegisterEvent> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(again, events);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn long_history_is_checked_and_its_contradiction_reported() {
+        let mut chance = StdRng::seed_from_u64(1);
+        let mut events = truthful(&mut chance, 10_000, 10, 2_000);
+        assert_eq!(check::<Register>(&events), Verdict::Linearizable);
+        let lied = events
+            .iter()
+            .rposition(|event| matches!(event.response(), Some(OpResult::Value { .. })))
+            .unwrap();
+        let Completion::Known { said: response, .. } = &mut events[lied].answer else { unreachable!() };
+        *response = OpResult::Value { value: "never written".into(), changed: 3 };
+        let Verdict::Not(found) = check::<Register>(&events) else {
+            panic!("the corrupted history was accepted")
+        };
+        assert!(found.to_string().contains("never written"), "{found}");
+    }
 }

@@ -82,22 +82,9 @@ fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_persisted_development_fleet_comes_back_with_its_standbys_and_gains_more() -> Result<()> {
-    let home = tempfile::tempdir()?;
-    let dir = home.path().join("fleet").display().to_string();
-    for members in [2, 3] {
-        let options = ["--persist", &dir, "--members", &members.to_string()];
-        let (banner, group) = run_dev(reachable(&home)?, &options, &["group", "get", "vn-1"])?;
-        ensure!(banner.matches("  postgres  vn-").count() == members, "{banner}");
-        ensure!(group.contains(&format!("vn-{members}")), "{group}");
-    }
-    Ok(())
-}
-
 /// Starts `reeve dev`, runs one command against it, and interrupts `reeve dev`. Returns the banner of `reeve dev` and
 /// the command's output.
-fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, String)> {
+pub(super) fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, String)> {
     let context = home.join("config.toml");
     let mut dev = Command::new(program("reeve")?)
         .args(["dev", "--nodes", "1", "--regions", "vn", "--tenants", "1"])
@@ -128,7 +115,7 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
 }
 
 /// Makes the folder traversable, because PostgreSQL's user must reach the fleet's folder inside it.
-fn reachable(home: &tempfile::TempDir) -> Result<&Path> {
+pub(super) fn reachable(home: &tempfile::TempDir) -> Result<&Path> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(home.path(), std::fs::Permissions::from_mode(0o755))?;
     Ok(home.path())

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const FATAL: i32 = 70;
 
 /// Starts a fleet in which an injected bug makes the state of node `odd` diverge, and waits until that node has exited.
-async fn without(odd: u64) -> Result<Fleet> {
+pub(super) async fn without(odd: u64) -> Result<Fleet> {
     let fleet = registry().node_env_of(odd, "REEVE_MUTANT", "stray_state").start().await?;
     let strayed = fleet.node(odd)?;
     let mut written = 0;
@@ -29,7 +29,7 @@ async fn without(odd: u64) -> Result<Fleet> {
 }
 
 /// Waits until one of the remaining nodes reports the divergence.
-async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
+pub(super) async fn is_reported(fleet: &Fleet, odd: u64) -> Result<()> {
     until("the metric to report the divergence", TIMEOUT, async || {
         for node in fleet.nodes().iter().filter(|node| node.id() != odd) {
             if number(node, "reeve_state_differed_last_timestamp_seconds").await? > 0 {
@@ -67,13 +67,5 @@ async fn diverged_node_is_stopped_and_refuses_to_restart() -> Result<()> {
         Ok((silent > 0 && failed > 0).then_some(()))
     })
     .await?;
-    fleet.shutdown().await
-}
-
-/// Node 1 is the initial leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn diverged_leader_notifies_the_others_before_it_exits() -> Result<()> {
-    let fleet = without(1).await?;
-    is_reported(&fleet, 1).await?;
     fleet.shutdown().await
 }

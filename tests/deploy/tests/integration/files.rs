@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::fixture::{list, repo, run, text, tool};
-use crate::{compose, kubernetes};
+use crate::compose;
+use crate::fixture::{list, manifests, repo, run, text, tool};
 
 pub fn dashboards() -> Result<Vec<Value>> {
     let read = |name| Ok(serde_json::from_slice(&fs::read(repo(&format!("deploy/grafana/{name}.json")))?)?);
@@ -95,20 +95,20 @@ fn every_replicated_stateful_set_has_a_service_a_budget_and_anti_affinity() -> R
         return Ok(());
     };
     for folder in ["base", "overlays/production"] {
-        let objects = kubernetes::build(&kustomize, folder)?;
+        let objects = manifests::build(&kustomize, folder)?;
         let sets: Vec<_> =
-            kubernetes::of_kind(&objects, "StatefulSet").filter(|set| set["spec"]["replicas"] == 3).collect();
+            manifests::of_kind(&objects, "StatefulSet").filter(|set| set["spec"]["replicas"] == 3).collect();
         ensure!(sets.len() == 2, "{folder}");
         let image = |at: usize| &sets[at]["spec"]["template"]["spec"]["containers"][0]["image"];
         ensure!((image(0) == image(1)) == (folder != "base"), "{folder}");
         for spec in sets.iter().map(|set| &set["spec"]) {
             let (name, selector) = (&spec["serviceName"], &spec["selector"]);
-            let mut services = kubernetes::of_kind(&objects, "Service");
+            let mut services = manifests::of_kind(&objects, "Service");
             let service =
                 &services.find(|one| one["metadata"]["name"] == *name).context("no Service")?["spec"];
             ensure!(service["selector"] == selector["matchLabels"], "{name}");
             ensure!(service["clusterIP"] == "None" && service["publishNotReadyAddresses"] == true, "{name}");
-            let mut budgets = kubernetes::of_kind(&objects, "PodDisruptionBudget");
+            let mut budgets = manifests::of_kind(&objects, "PodDisruptionBudget");
             ensure!(
                 budgets.any(|one| one["spec"]["selector"] == *selector && one["spec"]["maxUnavailable"] == 1)
             );

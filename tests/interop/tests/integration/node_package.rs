@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use reeve_interop::root;
 
-fn run(suite: &str) -> Result<()> {
+pub(super) fn run(suite: &str) -> Result<()> {
     let programs = reeve_local::program("reeve")?.with_file_name("");
     // `reeve dev` starts Reeve's other binaries, so they must be built too.
     reeve_local::Binaries::find()?;
@@ -25,21 +25,4 @@ fn unit_tests_pass() -> Result<()> {
 #[test]
 fn the_nestjs_example_works_with_a_development_fleet() -> Result<()> {
     run("fleet")
-}
-
-#[test]
-fn no_request_fails_while_a_tenant_moves() -> Result<()> {
-    run("moves")
-}
-
-#[test]
-fn it_installs_from_its_tarball_and_from_a_git_url() -> Result<()> {
-    run("install")
-}
-
-mod versions {
-    #[test]
-    fn it_works_with_each_supported_nestjs_prisma_and_node() -> anyhow::Result<()> {
-        super::run("versions")
-    }
 }

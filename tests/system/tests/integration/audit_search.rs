@@ -2,22 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1;
 use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpListener;
 
 use crate::backups::fixture::{GROUP, TIMEOUT, small_fleet};
 use crate::migrations::fixture::{Channel, PATIENT};
 
-const FORWARD_URL: &str = "REEVE_REGISTRY_AUDIT__FORWARD__URL";
+pub(super) const FORWARD_URL: &str = "REEVE_REGISTRY_AUDIT__FORWARD__URL";
 
-async fn hospitals(fleet: &Fleet) -> Result<Channel<'_>> {
+pub(super) async fn hospitals(fleet: &Fleet) -> Result<Channel<'_>> {
     let app = Channel::new(fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     fleet.add_backup_stores(0).await?;
     app.expect("backup policy --every off", 0, &[])?;
@@ -25,14 +22,14 @@ async fn hospitals(fleet: &Fleet) -> Result<Channel<'_>> {
     Ok(app)
 }
 
-async fn drop_table(app: &Channel<'_>, table: &str) -> Result<()> {
+pub(super) async fn drop_table(app: &Channel<'_>, table: &str) -> Result<()> {
     app.sql("hue", &format!("CREATE TABLE {table} ()")).await?;
     app.sql("hue", &format!("DROP TABLE {table}")).await.map(drop)
 }
 
 /// Waits until a search shows exactly one DROP of this table. `is_waiting` is the expected value of the record's
 /// `waiting` field, which is true until the record has been uploaded to the backup store.
-async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
+pub(super) async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
     let search = format!("audit search --tenant hue --action drop --since 1h {table}");
     app.eventually(&search, |found| {
         let events = found["events"].as_array();
@@ -43,7 +40,10 @@ async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
 
 /// Waits until the SIEM has received every record that a search finds now. `received` returns the SIEM's records as
 /// JSON.
-async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<String>>) -> Result<()> {
+pub(super) async fn has_everything(
+    app: &Channel<'_>,
+    received: impl Fn() -> Result<Vec<String>>,
+) -> Result<()> {
     let found = app.admin.json("audit search --limit 0", 0)?;
     let events = found["events"].as_array().context("no events")?;
     let id = |event: &Value| event["id"].to_string();
@@ -61,13 +61,13 @@ async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<Str
 }
 
 /// If `is_there` is false, moves the backup store's folder away, as if it were unmounted. If true, moves it back.
-fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
+pub(super) fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
     let (usual, aside) = (fleet.backup_dir("vn"), fleet.dir().join("unmounted"));
     let (from, to) = if is_there { (aside, usual) } else { (usual, aside) };
     Ok(fs::rename(from, to)?)
 }
 
-async fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
+pub(super) async fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
     // A search is incomplete until every member has reported to the present leader.
     app.eventually("audit search", |found| found["not_searched"].as_array().is_some_and(Vec::is_empty))
         .await?;
@@ -141,83 +141,6 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
     fs::create_dir(file.parent().context("no folder")?)?;
     has_everything(&app, || Ok(fs::read_to_string(&file)?.lines().map(str::to_owned).collect())).await?;
     ensure!(!fs::read_to_string(&file)?.contains("'Lan'"));
-    drop(app);
-    fleet.shutdown().await
-}
-
-/// Receives length-prefixed (octet-counted) syslog messages, and adds the JSON of each message to `records`.
-async fn receive_syslog(listener: TcpListener, records: Arc<Mutex<Vec<String>>>) -> Result<()> {
-    loop {
-        let (mut socket, mut bytes) = (listener.accept().await?.0, Vec::new());
-        // Ignore read errors: the connection may be reset when the test kills the registry leader.
-        let _ = socket.read_to_end(&mut bytes).await;
-        let text = String::from_utf8_lossy(&bytes);
-        let mut rest = text.as_ref();
-        while let Some((length, after)) = rest.split_once(' ')
-            && let Some((message, after)) = after.split_at_checked(length.parse()?)
-        {
-            let json = message.splitn(8, ' ').nth(7).context("no message")?;
-            records.lock().unwrap().push(json.to_owned());
-            rest = after;
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -> Result<()> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let fleet = Fleet::builder()
-        .members(3)
-        .node_env(FORWARD_URL, &format!("tcp://{}", listener.local_addr()?))
-        .node_env("REEVE_REGISTRY_AUDIT__FORWARD__FORMAT", "syslog")
-        .start()
-        .await?;
-    let app = hospitals(&fleet).await?;
-    let primary = fleet.wait_replicated(GROUP).await?;
-    let alerts = async |kind: &str| app.eventually("alert ls", |all| all.to_string().contains(kind)).await;
-
-    // The SIEM does not read from its socket yet. After the first DROP, the store becomes unavailable too. Each fault
-    // must raise an alert.
-    drop_table(&app, "stored_early").await?;
-    finds(&app, "stored_early", false).await?;
-    set_store(&fleet, false)?;
-    drop_table(&app, "before_failover").await?;
-    finds(&app, "before_failover", true).await?;
-    alerts("AuditRecordsNotStored").await?;
-    alerts("AuditForwardingStalled").await?;
-    drop_table(&app, "last_on_old_primary").await?;
-    fleet.lose_host(primary.name())?;
-    let promoted = until("a failover", TIMEOUT, async || {
-        Ok(Some(fleet.primary(GROUP).await?).filter(|now| now.name() != primary.name()))
-    })
-    .await?;
-    set_store(&fleet, true)?;
-    let records = Arc::new(Mutex::new(Vec::new()));
-    let siem = tokio::spawn(receive_syslog(listener, records.clone()));
-    until("`audit search` to warn about the lost host", TIMEOUT, async || {
-        app.expect("audit search --tenant hue", 10, &["has not reported lately"]).map(Some)
-    })
-    .await?;
-    fleet.restore_host(primary.name())?;
-    fleet.wait_replicated(GROUP).await?;
-    drop_table(&app, "after_failover").await?;
-    fleet.leader().await?.kill9()?;
-    drop_table(&app, "new_leader").await?;
-    for table in ["stored_early", "before_failover", "last_on_old_primary", "after_failover", "new_leader"] {
-        finds(&app, table, false).await?;
-    }
-    expect_no_gap(&app).await?;
-    has_everything(&app, || Ok(records.lock().unwrap().clone())).await?;
-
-    let postgres = promoted.postgres();
-    postgres.ask("postgres", "ALTER SYSTEM SET log_destination = 'stderr'").await?;
-    postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
-    alerts("AuditLoggingChanged").await?;
-    app.eventually("audit search --action tampering", |found| {
-        found["events"][0]["member"] == promoted.name()
-    })
-    .await?;
-    siem.abort();
     drop(app);
     fleet.shutdown().await
 }

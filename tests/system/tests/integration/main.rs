@@ -20,5 +20,6 @@ mod completion;
 mod dba;
 mod file_overwrite;
 mod interactive;
+mod long;
 mod terminal;
 mod transcripts;

@@ -34,30 +34,6 @@ async fn the_script_passes_verification_without_a_crash() {
     script::verify(folder, last).await.unwrap();
 }
 
-#[tokio::test]
-async fn acknowledged_writes_survive_a_power_cut_at_any_moment() {
-    let events = traced();
-    let acks = events.iter().filter(|event| matches!(event, Event::Ack(_))).count();
-    assert_eq!(acks, script::promises().len() - 1, "the trace is incomplete");
-    let (failures, torn) = power_cuts(&events, POINTS).await;
-    assert!(failures.is_empty(), "{} of {POINTS}: {failures:#?}", failures.len());
-    assert!(torn > POINTS / 4, "only {torn} disk images lost a write");
-}
-
-/// Injects a bug by moving acknowledgements before their flushes, and checks that verification then fails.
-#[tokio::test]
-async fn verification_catches_an_acknowledgement_before_its_flush() {
-    let mut events = traced();
-    for at in 1..events.len() {
-        let is_flush = matches!(events[at - 1], Event::SyncFile { .. });
-        if is_flush && matches!(events[at], Event::Ack(_)) {
-            events.swap(at - 1, at);
-        }
-    }
-    let (failures, _) = power_cuts(&events, POINTS).await;
-    assert!(!failures.is_empty());
-}
-
 fn traced() -> Vec<Event> {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("trace");
@@ -97,4 +73,32 @@ async fn power_cuts(events: &[Event], points: usize) -> (Vec<String>, usize) {
         }
     }
     (failures, torn)
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn acknowledged_writes_survive_a_power_cut_at_any_moment() {
+        let events = traced();
+        let acks = events.iter().filter(|event| matches!(event, Event::Ack(_))).count();
+        assert_eq!(acks, script::promises().len() - 1, "the trace is incomplete");
+        let (failures, torn) = power_cuts(&events, POINTS).await;
+        assert!(failures.is_empty(), "{} of {POINTS}: {failures:#?}", failures.len());
+        assert!(torn > POINTS / 4, "only {torn} disk images lost a write");
+    }
+
+    /// Injects a bug by moving acknowledgements before their flushes, and checks that verification then fails.
+    #[tokio::test]
+    async fn verification_catches_an_acknowledgement_before_its_flush() {
+        let mut events = traced();
+        for at in 1..events.len() {
+            let is_flush = matches!(events[at - 1], Event::SyncFile { .. });
+            if is_flush && matches!(events[at], Event::Ack(_)) {
+                events.swap(at - 1, at);
+            }
+        }
+        let (failures, _) = power_cuts(&events, POINTS).await;
+        assert!(!failures.is_empty());
+    }
 }

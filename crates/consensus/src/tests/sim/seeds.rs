@@ -33,42 +33,6 @@ fn kept(seed: u64, report: &RunReport) -> PathBuf {
 }
 
 #[test]
-fn random_faults_lose_no_acknowledged_write_and_the_cluster_recovers() {
-    let (first, count) = (number("SIM_SEED", 1), number("SIM_SEEDS", SEEDS));
-    let began = std::time::Instant::now();
-    let next = AtomicU64::new(first);
-    let failed = std::thread::scope(|scope| {
-        let work = || {
-            let (mut failed, mut acknowledged) = (Vec::new(), 0);
-            loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= first + count {
-                    return (failed, acknowledged);
-                }
-                let report = play(seed, None, &ALL);
-                acknowledged += report.acknowledged;
-                if report.wrong.is_some() || count == 1 {
-                    eprintln!("the history of seed {seed}: {}", kept(seed, &report).display());
-                }
-                if let Some(wrong) = &report.wrong {
-                    failed.push(format!("seed {seed}: {wrong}\n  again: make sim SEED={seed} SEEDS=1"));
-                }
-            }
-        };
-        let players: Vec<_> = (0..threads()).map(|_| scope.spawn(work)).collect();
-        let played: Vec<_> = players.into_iter().map(|player| player.join().unwrap()).collect();
-        let acknowledged: usize = played.iter().map(|(_, acknowledged)| acknowledged).sum();
-        let took = began.elapsed();
-        eprintln!(
-            "{count} runs from seed {first}: {acknowledged} writes acknowledged, {took:?}, {:.1} runs a second",
-            count as f64 / took.as_secs_f64()
-        );
-        played.into_iter().flat_map(|(failed, _)| failed).collect::<Vec<_>>()
-    });
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
-}
-
-#[test]
 fn a_seed_always_gives_the_same_run() {
     for seed in [1, 2, 3, 4, 5] {
         let (one, two) = (play(seed, None, &ALL), play(seed, None, &ALL));
@@ -113,57 +77,97 @@ fn is_found(mutant: Mutant, node: Option<u64>, faults: &[Fault]) {
     eprintln!("{mutant:?} was found after about {days} runs: {wrong}");
 }
 
-#[test]
-fn the_simulation_catches_an_acknowledgement_before_its_flush() {
-    is_found(Mutant::AnswerBeforeFlush, None, &[CrashAll, DiskStall, CrashMajority]);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn the_simulation_catches_a_vote_lost_in_a_crash() {
-    is_found(Mutant::ForgetVote, None, &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall]);
-}
+    #[test]
+    fn random_faults_lose_no_acknowledged_write_and_the_cluster_recovers() {
+        let (first, count) = (number("SIM_SEED", 1), number("SIM_SEEDS", SEEDS));
+        let began = std::time::Instant::now();
+        let next = AtomicU64::new(first);
+        let failed = std::thread::scope(|scope| {
+            let work = || {
+                let (mut failed, mut acknowledged) = (Vec::new(), 0);
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= first + count {
+                        return (failed, acknowledged);
+                    }
+                    let report = play(seed, None, &ALL);
+                    acknowledged += report.acknowledged;
+                    if report.wrong.is_some() || count == 1 {
+                        eprintln!("the history of seed {seed}: {}", kept(seed, &report).display());
+                    }
+                    if let Some(wrong) = &report.wrong {
+                        failed.push(format!("seed {seed}: {wrong}\n  again: make sim SEED={seed} SEEDS=1"));
+                    }
+                }
+            };
+            let players: Vec<_> = (0..threads()).map(|_| scope.spawn(work)).collect();
+            let played: Vec<_> = players.into_iter().map(|player| player.join().unwrap()).collect();
+            let acknowledged: usize = played.iter().map(|(_, acknowledged)| acknowledged).sum();
+            let took = began.elapsed();
+            eprintln!(
+                "{count} runs from seed {first}: {acknowledged} writes acknowledged, {took:?}, {:.1} runs a second",
+                count as f64 / took.as_secs_f64()
+            );
+            played.into_iter().flat_map(|(failed, _)| failed).collect::<Vec<_>>()
+        });
+        assert!(failed.is_empty(), "{}", failed.join("\n"));
+    }
 
-#[test]
-fn the_simulation_catches_a_request_that_is_applied_twice() {
-    is_found(Mutant::ForgetRequest, None, &[CrashOne]);
-}
+    #[test]
+    fn the_simulation_catches_an_acknowledgement_before_its_flush() {
+        is_found(Mutant::AnswerBeforeFlush, None, &[CrashAll, DiskStall, CrashMajority]);
+    }
 
-#[test]
-fn the_simulation_catches_a_linearizable_read_without_a_read_index() {
-    is_found(Mutant::ReadWithoutIndex, None, &[SlowLinks, Isolate]);
-}
+    #[test]
+    fn the_simulation_catches_a_vote_lost_in_a_crash() {
+        is_found(Mutant::ForgetVote, None, &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall]);
+    }
 
-#[test]
-fn the_simulation_catches_a_read_served_before_its_index_is_applied() {
-    is_found(Mutant::ReadBeforeApplied, None, &[SlowLinks, OneWay]);
-}
+    #[test]
+    fn the_simulation_catches_a_request_that_is_applied_twice() {
+        is_found(Mutant::ForgetRequest, None, &[CrashOne]);
+    }
 
-#[test]
-fn the_simulation_catches_an_incomplete_snapshot() {
-    is_found(Mutant::ShortSnapshot, None, &[Behind, CrashOne]);
-}
+    #[test]
+    fn the_simulation_catches_a_linearizable_read_without_a_read_index() {
+        is_found(Mutant::ReadWithoutIndex, None, &[SlowLinks, Isolate]);
+    }
 
-#[test]
-fn the_simulation_catches_an_unfinished_joint_configuration() {
-    is_found(Mutant::LeaveJoint, None, &[CrashInChange]);
-}
+    #[test]
+    fn the_simulation_catches_a_read_served_before_its_index_is_applied() {
+        is_found(Mutant::ReadBeforeApplied, None, &[SlowLinks, OneWay]);
+    }
 
-#[test]
-fn the_simulation_catches_a_learner_that_waits_forever_for_a_complete_archive() {
-    is_found(Mutant::WaitForWhole, None, &[LoseArchives, Snapshot, Join]);
-}
+    #[test]
+    fn the_simulation_catches_an_incomplete_snapshot() {
+        is_found(Mutant::ShortSnapshot, None, &[Behind, CrashOne]);
+    }
 
-#[test]
-fn the_simulation_catches_a_diverging_state() {
-    is_found(Mutant::StrayState, Some(2), &[CrashOne]);
-}
+    #[test]
+    fn the_simulation_catches_an_unfinished_joint_configuration() {
+        is_found(Mutant::LeaveJoint, None, &[CrashInChange]);
+    }
 
-#[test]
-fn the_simulation_catches_a_leader_that_uses_only_its_own_clock() {
-    is_found(Mutant::OwnClock, None, &[ClockFarAhead]);
-}
+    #[test]
+    fn the_simulation_catches_a_learner_that_waits_forever_for_a_complete_archive() {
+        is_found(Mutant::WaitForWhole, None, &[LoseArchives, Snapshot, Join]);
+    }
 
-#[test]
-fn the_simulation_catches_nodes_that_reject_a_voter_before_its_removal_commits() {
-    is_found(Mutant::DenyByRoll, None, &[CrashInRemoval]);
+    #[test]
+    fn the_simulation_catches_a_diverging_state() {
+        is_found(Mutant::StrayState, Some(2), &[CrashOne]);
+    }
+
+    #[test]
+    fn the_simulation_catches_a_leader_that_uses_only_its_own_clock() {
+        is_found(Mutant::OwnClock, None, &[ClockFarAhead]);
+    }
+
+    #[test]
+    fn the_simulation_catches_nodes_that_reject_a_voter_before_its_removal_commits() {
+        is_found(Mutant::DenyByRoll, None, &[CrashInRemoval]);
+    }
 }

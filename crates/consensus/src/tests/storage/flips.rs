@@ -59,33 +59,6 @@ fn flip(path: &Path, at: usize, bit: usize) {
 }
 
 #[tokio::test]
-async fn each_byte_flipped_in_a_log_file_is_reported_with_its_position() {
-    let folder = tempfile::tempdir().unwrap();
-    written(folder.path()).await;
-    let whole = read(folder.path()).await.unwrap();
-    assert_eq!((whole.0.len(), whole.1), (15, true));
-    let files = wal_files(folder.path());
-    assert!(files.len() >= 3, "{files:?}");
-    for file in files {
-        let name = file.strip_prefix(folder.path()).unwrap();
-        for at in 0..fs::metadata(&file).unwrap().len() as usize {
-            let odd = copy(folder.path());
-            flip(&odd.path().join(name), at, at % 8);
-            match read(odd.path()).await {
-                // Each log file starts with a copy of the log's state at the end of the previous file. A flip is
-                // harmless only in a new file that holds nothing but this copy.
-                Ok(read) => assert!(read == whole, "{} byte {at}: corrupt data was accepted", name.display()),
-                Err(error) => {
-                    let message = error.to_string();
-                    let named = message.contains(&name.display().to_string()) && message.contains("at byte");
-                    assert!(named && message.contains("rejoin"), "{} byte {at}: {message}", name.display());
-                }
-            }
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
@@ -271,4 +244,42 @@ fn a_scrub_locates_a_flip_in_any_byte_of_a_snapshot_and_sets_the_file_aside() {
         fs::write(&newest, &whole).unwrap();
     }
     assert!(open().check(|_| Ok(())).unwrap().is_empty());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn each_byte_flipped_in_a_log_file_is_reported_with_its_position() {
+        let folder = tempfile::tempdir().unwrap();
+        written(folder.path()).await;
+        let whole = read(folder.path()).await.unwrap();
+        assert_eq!((whole.0.len(), whole.1), (15, true));
+        let files = wal_files(folder.path());
+        assert!(files.len() >= 3, "{files:?}");
+        for file in files {
+            let name = file.strip_prefix(folder.path()).unwrap();
+            for at in 0..fs::metadata(&file).unwrap().len() as usize {
+                let odd = copy(folder.path());
+                flip(&odd.path().join(name), at, at % 8);
+                match read(odd.path()).await {
+                    // Each log file starts with a copy of the log's state at the end of the previous file. A flip is
+                    // harmless only in a new file that holds nothing but this copy.
+                    Ok(read) => {
+                        assert!(read == whole, "{} byte {at}: corrupt data was accepted", name.display())
+                    }
+                    Err(error) => {
+                        let message = error.to_string();
+                        let named =
+                            message.contains(&name.display().to_string()) && message.contains("at byte");
+                        assert!(
+                            named && message.contains("rejoin"),
+                            "{} byte {at}: {message}",
+                            name.display()
+                        );
+                    }
+                }
+            }
+        }
+    }
 }

@@ -149,57 +149,6 @@ fn flip_offsets(path: &Path) -> Vec<usize> {
     ends.chain(middle).collect()
 }
 
-#[test]
-fn no_flipped_bit_in_any_file_loses_data_silently() {
-    let (dir, fleet, changes) = written();
-    let archive = open(dir.path());
-    follow(&archive, &fleet);
-    assert!(matches!(archive.operation(&OperationId::from_random(9_999)), Err(ArchiveError::Unchecked)));
-    checked(&archive).unwrap();
-    assert!(archive.damages().locations().is_empty(), "{:?}", archive.damages().locations());
-    assert!(is_all_there(&archive, &changes).unwrap());
-    close(archive);
-
-    let files = files(&dir.path().join("archive"));
-    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    for needed in ["blocks", "durable", "sled/conf", "sled/db", "sled/snap."] {
-        assert!(names.iter().any(|name| name.contains(needed)), "{needed}: {names:?}");
-    }
-    for file in files {
-        let file = file.strip_prefix(dir.path()).unwrap();
-        let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
-        for at in flip_offsets(&dir.path().join(file)) {
-            *became.entry(flip(dir.path(), &fleet, &changes, file, at)).or_default() += 1;
-        }
-        println!("{}: {became:?}", file.display());
-        let is_all_read = file.ends_with("blocks");
-        assert!(!is_all_read || !became.contains_key(&FlipOutcome::Harmless));
-    }
-}
-
-#[test]
-fn no_flipped_bit_in_a_blob_file_loses_data_silently() {
-    let (dir, fleet, changes) = written_large();
-    let mut blobs = files(&dir.path().join("archive/sled/blobs"));
-    blobs.sort();
-    assert!(blobs.len() >= BLOBS, "{blobs:?}");
-    let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
-    for blob in blobs.iter().rev().take(BLOBS) {
-        let last = std::fs::metadata(blob).unwrap().len() as usize - 1;
-        let blob = blob.strip_prefix(dir.path()).unwrap();
-        for index in 0..BLOB_OFFSETS {
-            // The first 8 bytes, then evenly spaced offsets up to the last byte.
-            let at = if index < 8 { index } else { last * (index - 7) / (BLOB_OFFSETS - 8) };
-            *became.entry(flip(dir.path(), &fleet, &changes, blob, at)).or_default() += 1;
-        }
-    }
-    println!("{became:?}");
-    assert!(
-        became.keys().any(|became| *became != FlipOutcome::Harmless),
-        "no flip had an effect, so the blobs are not being read"
-    );
-}
-
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
@@ -267,4 +216,59 @@ fn a_stale_block_from_a_power_cut_is_removed_when_its_revisions_are_written_agai
     assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "the stale block was not removed");
     let read = archive.events(Revision(7), 1).unwrap();
     assert_eq!(read, [(Revision(8), changes[7].events.clone())]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_in_any_file_loses_data_silently() {
+        let (dir, fleet, changes) = written();
+        let archive = open(dir.path());
+        follow(&archive, &fleet);
+        assert!(matches!(archive.operation(&OperationId::from_random(9_999)), Err(ArchiveError::Unchecked)));
+        checked(&archive).unwrap();
+        assert!(archive.damages().locations().is_empty(), "{:?}", archive.damages().locations());
+        assert!(is_all_there(&archive, &changes).unwrap());
+        close(archive);
+
+        let files = files(&dir.path().join("archive"));
+        let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+        for needed in ["blocks", "durable", "sled/conf", "sled/db", "sled/snap."] {
+            assert!(names.iter().any(|name| name.contains(needed)), "{needed}: {names:?}");
+        }
+        for file in files {
+            let file = file.strip_prefix(dir.path()).unwrap();
+            let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
+            for at in flip_offsets(&dir.path().join(file)) {
+                *became.entry(flip(dir.path(), &fleet, &changes, file, at)).or_default() += 1;
+            }
+            println!("{}: {became:?}", file.display());
+            let is_all_read = file.ends_with("blocks");
+            assert!(!is_all_read || !became.contains_key(&FlipOutcome::Harmless));
+        }
+    }
+
+    #[test]
+    fn no_flipped_bit_in_a_blob_file_loses_data_silently() {
+        let (dir, fleet, changes) = written_large();
+        let mut blobs = files(&dir.path().join("archive/sled/blobs"));
+        blobs.sort();
+        assert!(blobs.len() >= BLOBS, "{blobs:?}");
+        let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
+        for blob in blobs.iter().rev().take(BLOBS) {
+            let last = std::fs::metadata(blob).unwrap().len() as usize - 1;
+            let blob = blob.strip_prefix(dir.path()).unwrap();
+            for index in 0..BLOB_OFFSETS {
+                // The first 8 bytes, then evenly spaced offsets up to the last byte.
+                let at = if index < 8 { index } else { last * (index - 7) / (BLOB_OFFSETS - 8) };
+                *became.entry(flip(dir.path(), &fleet, &changes, blob, at)).or_default() += 1;
+            }
+        }
+        println!("{became:?}");
+        assert!(
+            became.keys().any(|became| *became != FlipOutcome::Harmless),
+            "no flip had an effect, so the blobs are not being read"
+        );
+    }
 }

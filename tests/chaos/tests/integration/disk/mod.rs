@@ -1,5 +1,4 @@
 //! Tests with failing, full and corrupted disks.
 
 pub(crate) mod corruption;
-pub(crate) mod durability;
-pub(crate) mod full;
+mod long;

@@ -5,15 +5,14 @@ use reeve_chaos::workloads::write_sampler::login;
 use reeve_client::request_id;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{
-    Claim, DeleteTenantRequest, FenceGroupRequest, ListFindingsRequest, ManageReplicationRequest,
-    PostgresSetting, ResolveRequest, ResumeTenantRequest, RotateCredentialRequest, ScanIsolationRequest,
-    SetAllowlistRequest, SuspendTenantRequest, UnfenceGroupRequest, UpdateGroupConfigRequest, claim,
+    Claim, FenceGroupRequest, ListFindingsRequest, ManageReplicationRequest, ResolveRequest,
+    ResumeTenantRequest, ScanIsolationRequest, SuspendTenantRequest, UnfenceGroupRequest, claim,
 };
 use reeve_local::{Agent, Fleet, http, until};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection, PgConnection};
 
-use super::fixture::{GROUP, TIMEOUT, builder, create_tenant, domain, wait_done};
+use crate::failover::fixture::{GROUP, TIMEOUT, builder, create_tenant, domain, wait_done};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Result<()> {
@@ -57,94 +56,6 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
     fleet.shutdown().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_applies_changes_to_tenants_and_has_no_findings_once_promoted() -> Result<()> {
-    let fleet = builder().members(2).start().await?;
-    let mut logins = Vec::new();
-    for slug in ["rotated", "suspended", "deleted"] {
-        logins.push(onboard(&fleet, slug).await?);
-    }
-    let primary = fleet.wait_replicated(GROUP).await?;
-    let standby = fleet.agents().iter().find(|agent| agent.name() != primary.name()).unwrap();
-    let mut sessions = Vec::new();
-    for login in &logins {
-        sessions.push(open(standby, login).await?);
-    }
-
-    let rotate = RotateCredentialRequest {
-        request_id: request_id(),
-        tenant: "rotated".to_owned(),
-        leaked: true,
-        ..Default::default()
-    };
-    let response = fleet.api().databases().rotate_credential(rotate).await?;
-    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
-    suspend(&fleet, "suspended").await?;
-    let delete = DeleteTenantRequest {
-        request_id: request_id(),
-        tenant: "deleted".to_owned(),
-        confirm: "deleted".to_owned(),
-        skip_backup: true,
-        ..Default::default()
-    };
-    let response = fleet.api().tenants().delete_tenant(delete).await?;
-    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
-    for (session, login) in sessions.into_iter().zip(&logins) {
-        wait_ended(session).await?;
-        wait_refused(standby, login).await?;
-    }
-
-    let allowlist = SetAllowlistRequest {
-        request_id: request_id(),
-        tenant: "rotated".to_owned(),
-        allowlist_cidrs: vec!["192.0.2.0/24".to_owned()],
-        ends_all: true,
-        ..Default::default()
-    };
-    let response = fleet.api().tenants().set_allowlist(allowlist).await?;
-    wait_done(&fleet, &response.into_inner().operation.unwrap()).await?;
-    let hba = |agent: &Agent| std::fs::read_to_string(agent.postgres().data_dir().join("pg_hba.conf"));
-    until("the same pg_hba.conf on both members", TIMEOUT, async || {
-        let rules = hba(standby)?;
-        ensure!(rules.contains("192.0.2.0/24") && rules == hba(primary)?, "{rules}");
-        Ok(Some(()))
-    })
-    .await?;
-
-    let config = UpdateGroupConfigRequest {
-        request_id: request_id(),
-        group: GROUP.to_owned(),
-        set: vec![PostgresSetting {
-            name: "work_mem".to_owned(),
-            value: "7MB".to_owned(),
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
-    fleet.api().groups().update_group_config(config).await?;
-    until("the setting on the standby", TIMEOUT, async || {
-        Ok((standby.postgres().ask("postgres", "SHOW work_mem").await? == "7MB").then_some(()))
-    })
-    .await?;
-
-    switch_over(&fleet, standby).await?;
-    scan(&fleet, "rotated").await?;
-    wait_refused(standby, &logins[1]).await?;
-    until("only the new primary to run isolation checks", TIMEOUT, async || {
-        for (agent, checks) in [(&**standby, true), (primary, false)] {
-            let page = http::get(&agent.http()?, "/metrics").await?;
-            let has_round = !page.contains("reeve_isolation_audit_last_timestamp_seconds 0\n");
-            ensure!(has_round == checks && page.contains("reeve_tenant_up{") == checks, "{page}");
-            ensure!(page.contains("reeve_member_role{role=\"primary\"} 1") == checks, "{page}");
-            ensure!(page.contains("reeve_isolation_audit_findings 0\n"), "{page}");
-        }
-        Ok(Some(()))
-    })
-    .await?;
-    ensure_no_finding_ever(&fleet).await?;
-    fleet.shutdown().await
-}
-
 /// Requests a switchover to `to`. Returns once `to` is the primary and the other members replicate from it.
 pub async fn switch_over(fleet: &Fleet, to: &Agent) -> Result<()> {
     fleet.wait_replicated(GROUP).await?;
@@ -181,7 +92,7 @@ pub async fn scan(fleet: &Fleet, slug: &str) -> Result<()> {
     wait_done(fleet, &response.into_inner().operation.unwrap()).await
 }
 
-async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
+pub(super) async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
     let request = ListFindingsRequest { include_closed: true, ..Default::default() };
     let findings = fleet.api().databases().list_findings(request).await?.into_inner().findings;
     ensure!(findings.is_empty(), "{findings:?}");
@@ -225,6 +136,6 @@ pub async fn wait_refused(member: &Agent, login: &PgConnectOptions) -> Result<()
     .await
 }
 
-async fn wait_ended(mut session: PgConnection) -> Result<()> {
+pub(super) async fn wait_ended(mut session: PgConnection) -> Result<()> {
     until("the end of a session", TIMEOUT, async || Ok(session.ping().await.is_err().then_some(()))).await
 }

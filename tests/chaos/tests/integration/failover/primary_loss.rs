@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 
-use super::fixture::{LoadedGroup, TIMEOUT, builder};
+use crate::failover::fixture::{LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_row_is_lost_and_no_two_members_write_when_primary_or_registry_fail() -> Result<()> {

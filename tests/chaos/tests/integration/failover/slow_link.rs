@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{Durability, promotion};
-use reeve_local::{ProxyMode, until};
+use reeve_local::ProxyMode;
 
-use super::fixture::{GROUP, LoadedGroup, Primary, TIMEOUT, builder};
+use crate::failover::fixture::{GROUP, LoadedGroup, Primary, builder};
 
-const SLOW: ProxyMode = ProxyMode::Slow { bytes_per_second: 1_250_000, delay: Duration::from_millis(100) };
+pub(super) const SLOW: ProxyMode =
+    ProxyMode::Slow { bytes_per_second: 1_250_000, delay: Duration::from_millis(100) };
 /// How long `stall` freezes the replication links. This is longer than PostgreSQL's timeouts for streaming replication.
 const STALL: Duration = Duration::from_secs(7);
 
@@ -21,85 +22,17 @@ async fn an_async_group_switches_over_through_a_stall_and_loses_nothing() -> Res
     group.finish().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn switchovers_and_clean_stops_lose_nothing_in_any_durability() -> Result<()> {
-    let group = LoadedGroup::start(builder()).await?;
-    for durability in [Durability::Async, Durability::Available, Durability::Strict] {
-        set_durability(&group, durability).await?;
-        switch_over(&group).await.with_context(|| format!("switchover, {durability:?}"))?;
-        stop_agent(&group).await.with_context(|| format!("clean stop, {durability:?}"))?;
-    }
-    group.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failover_rejoining_and_cloning_work_over_a_slow_link() -> Result<()> {
-    let group = LoadedGroup::start(builder()).await?;
-    for fault in ["PostgreSQL killed", "host lost", "isolated"] {
-        let primary = group.recover().await?;
-        group.fleet.set_replication_links(SLOW);
-        group.wait_write().await?;
-        match fault {
-            "PostgreSQL killed" => primary.agent.postgres().kill9()?,
-            "host lost" => group.fleet.lose_host(primary.name())?,
-            _ => {
-                group.fleet.cut_from_registry(primary.name());
-                group.fleet.cut_from_peers(primary.name())?;
-            }
-        }
-        group.wait_failover(&primary).await.context(fault)?;
-        group.fleet.restore_host(primary.name())?;
-        group.fleet.set_replication_links(SLOW);
-        wait_rebuilt(&group).await.context(fault)?;
-    }
-
-    let standby = group.recover().await?.standbys[0].clone();
-    group.fleet.set_replication_links(SLOW);
-    group.manage(Action::Reinit(standby.name().to_owned())).await?;
-    let is_cloning =
-        |member: &reeve_client::v1::MemberReplication| !member.reinit_pending && !member.streaming;
-    group.wait_member(standby.name(), "to begin its clone", is_cloning).await?;
-    stall(&group).await;
-    wait_rebuilt(&group).await?;
-    group.finish().await
-}
-
-/// This test uses a fast link, because a lease of one second is too short to tolerate network delay.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_of_one_second_never_allows_two_writers() -> Result<()> {
-    let group = LoadedGroup::start(builder()).await?;
-    group.manage(Action::SetLease(Duration::from_secs(1).try_into()?)).await?;
-    for _ in 0..2 {
-        let primary = group.recover().await?;
-        group.wait_status("the short lease", |status| status.lease_in_force_ms == 1_000).await?;
-        group.fleet.cut_from_registry(primary.name());
-        group.fleet.cut_from_peers(primary.name())?;
-        group.wait_failover(&primary).await?;
-        ensure!(!primary.is_running(), "{} still runs", primary.name());
-    }
-    group.manage(Action::SetLease(Duration::from_secs(3).try_into()?)).await?;
-    group.finish().await
-}
-
-/// Waits for a rewind or a clone, which takes minutes over this link.
-async fn wait_rebuilt(group: &LoadedGroup) -> Result<()> {
-    until("all standbys to stream", 5 * TIMEOUT, async || {
-        group.fleet.wait_replicated(GROUP).await.map(|_| Some(()))
-    })
-    .await
-}
-
-async fn set_durability(group: &LoadedGroup, durability: Durability) -> Result<()> {
+pub(super) async fn set_durability(group: &LoadedGroup, durability: Durability) -> Result<()> {
     Ok(group.manage(Action::SetDurability(durability.into())).await?)
 }
 
-async fn stall(group: &LoadedGroup) {
+pub(super) async fn stall(group: &LoadedGroup) {
     group.fleet.set_replication_links(ProxyMode::Freeze);
     tokio::time::sleep(STALL).await;
     group.fleet.set_replication_links(SLOW);
 }
 
-async fn switch_over(group: &LoadedGroup) -> Result<()> {
+pub(super) async fn switch_over(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let to = primary.standbys[0].name().to_owned();
     group.fleet.set_replication_links(SLOW);
@@ -110,22 +43,13 @@ async fn switch_over(group: &LoadedGroup) -> Result<()> {
     check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
-async fn stop_agent(group: &LoadedGroup) -> Result<()> {
-    let primary = group.recover().await?;
-    group.fleet.set_replication_links(SLOW);
-    // Do not use `Agent::stop`, which kills the agent after a timeout. The stall makes the shutdown take longer than
-    // that timeout.
-    primary.agent.begin_stop();
-    stall(group).await;
-    let successor = group.wait_failover(&primary).await?;
-    ensure!(successor != primary.name(), "no standby was promoted");
-    until("the agent to exit", TIMEOUT, async || Ok((!primary.agent.is_running()).then_some(()))).await?;
-    check_handover(group, &primary, promotion::Cause::Switchover).await
-}
-
 /// Checks that the change of primary had this cause and lost no data. The call to `recover` verifies that every member
 /// has every acknowledged row.
-async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Cause) -> Result<()> {
+pub(super) async fn check_handover(
+    group: &LoadedGroup,
+    old: &Primary,
+    cause: promotion::Cause,
+) -> Result<()> {
     group.recover().await?;
     let status = group.fleet.replication(GROUP).await?;
     let mut changes = status.history.iter();

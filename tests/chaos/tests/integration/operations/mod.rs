@@ -1,5 +1,5 @@
 //! Tests that kill a process at each step of an operation.
 
 pub(crate) mod fixture;
-pub(crate) mod kill_matrix;
+mod long;
 pub(crate) mod rotation;

@@ -4,8 +4,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::sequence::Operation::{self, *};
-use super::sequence::{Account, Origin, Place, Sequence, Stage, State};
+use crate::lifecycle::sequence::Operation::{self, *};
+use crate::lifecycle::sequence::{Account, Origin, Place, Sequence, Stage, State};
 
 /// This many sequences share a fleet. So do the seeds from each multiple of it, because they have the same account.
 pub const BATCH: u64 = 25;
@@ -52,7 +52,7 @@ fn the_seeds_give_valid_sequences_that_reach_every_operation_often() {
         assert!(one.is_valid() && one.operations.len() == 1 + LENGTH, "{one}");
         assert_eq!(one.to_string().parse::<Sequence>().unwrap(), *one);
     }
-    let quick = super::QUICK_SEEDS.map(sequence);
+    let quick = crate::lifecycle::QUICK_SEEDS.map(sequence);
     assert!(quick.iter().all(|one| one.account == Account::Superuser), "the quick seeds need two fleets");
     for operation in Operation::ALL {
         let count = |all: &[Sequence]| all.iter().filter(|one| one.operations.contains(&operation)).count();

@@ -8,6 +8,7 @@ mod batch;
 mod compare;
 mod fleet;
 mod generate;
+mod long;
 mod operations;
 mod outcome;
 mod schema;
@@ -19,11 +20,11 @@ mod subject;
 use std::env;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 
 use self::batch::Tally;
 use self::generate::BATCH;
-use self::outcome::{Outcome, Topic};
+use self::outcome::Outcome;
 use self::sequence::Sequence;
 use self::shrink::shrink;
 
@@ -33,43 +34,6 @@ const QUICK_SEEDS: [u64; 4] = [0, 3, 5, 10];
 #[test]
 fn a_few_seeds_keep_the_tenant_the_same() -> Result<()> {
     check(QUICK_SEEDS.map(generate::sequence).into())
-}
-
-#[test]
-fn many_seeds_keep_the_tenant_the_same() -> Result<()> {
-    if let Ok(text) = env::var("REEVE_LIFECYCLE_REPLAY") {
-        return check(text.split(' ').map(str::parse).collect::<Result<_>>()?);
-    }
-    let seeds = env::var("REEVE_LIFECYCLE_SEEDS").unwrap_or_else(|_| "19..31".to_owned());
-    let (first, end) = seeds.split_once("..").context("REEVE_LIFECYCLE_SEEDS is not FIRST..END")?;
-    check((first.parse()?..end.parse()?).map(generate::sequence).collect())
-}
-
-#[test]
-fn injected_bugs_are_caught_and_a_failing_sequence_is_shrunk() -> Result<()> {
-    // Each row has the bug, a sequence, the difference, and what is left of the sequence after shrinking.
-    let bugs = [
-        ("drop_setting", "New,Create,MoveOffline", "application", Topic::Setting("timezone"), None),
-        ("widen_privilege", "Icu,Adopt", schema::RESTRICTED, Topic::Rows("chart".to_owned()), None),
-        (
-            "repeat_migration",
-            "Icu,Adopt,Restore,Deploy,Rollout",
-            "application",
-            Topic::Rows("fee".to_owned()),
-            Some("Icu,Adopt,Deploy,Rollout"),
-        ),
-    ];
-    for (mutant, text, login, topic, shortest) in bugs {
-        let parse = |text| format!("Superuser,{text}").parse::<Sequence>();
-        let play = |sequences: &[Sequence]| batch::play(sequences, Some(mutant), &mut Tally::new());
-        let mut outcome = play(&[parse(text)?])?.remove(0);
-        if shortest.is_some() {
-            outcome = shrink(outcome, play)?;
-        }
-        let is_caught = outcome.has(login, &topic) && outcome.sequence == parse(shortest.unwrap_or(text))?;
-        ensure!(is_caught, "{mutant} did not show in {topic:?} as {login}, or not where expected\n{outcome}");
-    }
-    Ok(())
 }
 
 /// Plays all sequences, and shrinks the shortest one that has failed.

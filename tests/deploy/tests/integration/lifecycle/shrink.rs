@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
-use super::outcome::Outcome;
-use super::sequence::Sequence;
+use crate::lifecycle::outcome::Outcome;
+use crate::lifecycle::sequence::Sequence;
 
 /// Each round needs a fleet of its own.
 const ROUNDS: usize = 4;
@@ -47,8 +47,8 @@ fn shorter(sequence: &Sequence) -> Vec<Sequence> {
 
 #[test]
 fn shrinking_keeps_the_operations_that_a_failure_needs() -> Result<()> {
-    use super::outcome::{Difference, Topic};
-    use super::sequence::Operation::{Deploy, Move};
+    use crate::lifecycle::outcome::{Difference, Topic};
+    use crate::lifecycle::sequence::Operation::{Deploy, Move};
 
     // A move fails in one way after a deployment, and in another way without.
     let outcome = |sequence: &Sequence| {

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::fixture::containers::{Container, Containers};
+use crate::fixture::manifests::{build, of_kind};
 use crate::fixture::sandbox::{Network, bind};
 use crate::fixture::secrets_api::{self, Secrets};
 use crate::fixture::{list, replicated, repo, run, strings, text, three_voters, tool, wait};
@@ -24,17 +25,6 @@ int select(int count, void *read, void *write, void *errors, void *timeout) {
     return __select(count, read, write, errors, timeout);
 }
 ";
-
-/// The Kubernetes objects that `kustomize build` prints for this folder.
-pub fn build(kustomize: &Path, folder: &str) -> Result<Vec<Value>> {
-    let mut command = Command::new(kustomize);
-    let yaml = run(command.arg("build").arg(repo("deploy/kubernetes").join(folder)))?;
-    yaml.split("\n---\n").map(|object| Ok(serde_saphyr::from_str(object)?)).collect()
-}
-
-pub fn of_kind<'a>(objects: &'a [Value], kind: &'a str) -> impl Iterator<Item = &'a Value> {
-    objects.iter().filter(move |object| object["kind"] == kind)
-}
 
 #[test]
 fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() -> Result<()> {

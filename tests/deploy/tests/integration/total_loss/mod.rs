@@ -6,6 +6,7 @@
 
 mod fleet;
 mod history;
+mod long;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,13 +24,6 @@ use crate::setup::User;
 #[test]
 fn a_few_seeds_bring_back_the_newest_state_that_reached_the_store() -> Result<()> {
     run_seeds(1..3)
-}
-
-#[test]
-fn many_seeds_bring_back_the_newest_state_that_reached_the_store() -> Result<()> {
-    let seeds = std::env::var("REEVE_LOSS_SEEDS").unwrap_or_else(|_| "3..13".to_owned());
-    let (first, end) = seeds.split_once("..").context("REEVE_LOSS_SEEDS is not FIRST..END")?;
-    run_seeds(first.parse()?..end.parse()?)
 }
 
 /// Runs two seeds at a time, because a run mostly waits.

@@ -2,10 +2,10 @@
 
 mod driver;
 mod load;
+mod long;
 mod python;
 mod replicas;
 mod rust_driver;
-mod switch;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use reeve_client::v1::{
 };
 use reeve_client::{IdentityFiles, request_id};
 use reeve_interop::{ResolveQuery, TestFleet, cases, root};
-use reeve_local::{Provider, provider, tenants, until};
+use reeve_local::{tenants, until};
 use serde_json::{Value, json};
 
 use self::driver::{DRIVERS, Driver};
@@ -48,58 +48,6 @@ async fn clients_resolve_alike_and_keep_working_through_a_rotation_and_a_leader_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_share_an_enrollment_token_and_their_jobs_skip_cloned_tenants() -> Result<()> {
     replicas::run().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_tenants_survive_a_move_a_failover_a_certificate_renewal_and_an_outage() -> Result<()> {
-    let short_certificates: toml::Table = toml::from_str("[access]\ncertificate_lifetime_ms = 150000\n")?;
-    let world = TestFleet::start_with(|fleet| {
-        let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
-        fleet.regions(["vn", "eu", "us"]).node_settings(short_certificates)
-    })
-    .await?;
-    let mut regions = ["vn"; 50];
-    regions[1] = "us";
-    let mut contract = Contract::start(world, &regions).await?;
-    let first_expiry = contract.certificate_expiry()?;
-    step("the resolve table", contract.resolve_table()).await?;
-    step("interleaved requests", contract.interleaved_requests(1_000)).await?;
-    step("a rotation", contract.rotation()).await?;
-    step("a killed leader", contract.killed_leader()).await?;
-    step("a move", contract.move_tenant()).await?;
-    step("a failover", contract.failover()).await?;
-    step("renewal", contract.renewal(&first_expiry)).await?;
-    step("a registry outage", contract.outage()).await?;
-    contract.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> Result<()> {
-    let provider = Provider::start(provider::Options { replica: true, ..Default::default() });
-    let world = TestFleet::start_with(|fleet| {
-        let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
-        fleet.regions(["vn", "eu", "us"]).own_groups(["vn", "eu"])
-    });
-    let (provider, mut world) = tokio::try_join!(provider, world)?;
-    let (fleet, address) = (&mut world.fleet, provider.address());
-    fleet.add_external_agent("us-1", "us", "us-1", &address).await?;
-    fleet.add_external_agent("us-2", "us", "us-1", &address).await?;
-    // Put two tenants on the external server. Both use the provider's CA certificate. A watch stream sends each CA
-    // certificate only once, so the clients must reuse it for the second tenant.
-    let mut contract = Contract::start(world, &["us", "vn", "us"]).await?;
-    for tenant in [&contract.tenants[0], &contract.tenants[2]] {
-        contract.writes_reach_port(tenant, address.port).await?;
-        contract.reads_reach(tenant, true).await?;
-    }
-    step("interleaved requests", contract.interleaved_requests(60)).await?;
-    step("a rotation", contract.rotation()).await?;
-    step("a lost agent", contract.lost_agent()).await?;
-    contract.world.fleet.add_backup_stores(0).await?;
-    for tenant in [&contract.tenants[0], &contract.tenants[2]] {
-        // The account lacks REPLICATION, so the move cannot be online.
-        contract.move_to_vn(tenant, Some(MoveOptions { offline: true, ..Default::default() })).await?;
-    }
-    contract.finish().await
 }
 
 struct Contract {

@@ -5,12 +5,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use reeve_interop::root;
 
-fn unittest(module: &str) -> Result<()> {
+pub(super) fn unittest(module: &str) -> Result<()> {
     unittest_with_django(module, "")
 }
 
 /// An empty version selects the locked one.
-fn unittest_with_django(module: &str, version: &str) -> Result<()> {
+pub(super) fn unittest_with_django(module: &str, version: &str) -> Result<()> {
     let reeve = reeve_local::program("reeve")?;
     let folder = reeve.parent().context("no folder")?.display();
     let output = Command::new(root().join("scripts/python.sh"))
@@ -44,12 +44,6 @@ fn tokens_broadcasts_and_loaders_stay_with_their_tenant_by_default() -> Result<(
 }
 
 #[test]
-fn the_sample_projects_pass_with_django_6() -> Result<()> {
-    unittest_with_django("test_kit", "6.0.11")?;
-    unittest_with_django("test_kit", "6.1.4")
-}
-
-#[test]
 fn the_test_kit_detects_leaks_and_passes_ordinary_django_and_fastapi_code() -> Result<()> {
     unittest("test_kit")
 }
@@ -62,9 +56,4 @@ fn psycopg_sqlalchemy_and_the_django_example_work_with_a_fleet() -> Result<()> {
 #[test]
 fn psycopg_sqlalchemy_and_django_wait_for_a_switch() -> Result<()> {
     unittest("test_switch")
-}
-
-#[test]
-fn the_package_installs_from_a_wheel_and_from_a_git_url() -> Result<()> {
-    unittest("test_install")
 }

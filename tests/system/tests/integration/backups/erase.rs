@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 use serde_json::Value;
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 use crate::credentials::logins::{Login, ask};
 
 const TARGET: &str = "eu-1";

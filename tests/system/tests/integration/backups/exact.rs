@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::fixture::{NAME, small_fleet};
+use crate::backups::fixture::{NAME, small_fleet};
 use crate::migrations::fixture::Channel;
 
 /// Each case has a schema with rows, a query, and the result that the query must return before and after a restore.

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{self, Operation, restore_source};
 use reeve_local::{Builder, Fleet, Postgres, tenants, until};
+use reeve_support::s3::{ACCESS_KEY, SECRET_KEY};
 use tempfile::TempDir;
 
 use crate::migrations::fixture::Channel;
@@ -240,4 +241,24 @@ impl Failpoints {
         fs::remove_file(self.0.path().join("at"))?;
         Ok(fs::remove_file(self.0.path().join("here"))?)
     }
+}
+
+/// Writes to the tenant `hue`. Returns a time after the write, and the tenant's digest at that time.
+pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
+    app.admit("hue", 3).await?;
+    Ok((app.now().await?, app.digest("hue").await?))
+}
+
+/// Commits a transaction, switches to a new WAL segment, and returns the name of the finished segment.
+pub async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
+    app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()").await?;
+    app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)").await
+}
+
+/// Writes the test server's keys to files, and returns the flags that give them to `reeve`.
+pub fn s3_flags(app: &Hospitals<'_>, endpoint: &str) -> Result<String> {
+    let (access, secret) = (app.file("access.key"), app.file("secret.key"));
+    fs::write(&access, format!("{ACCESS_KEY}\n"))?;
+    fs::write(&secret, format!("{SECRET_KEY}\n"))?;
+    Ok(format!("--endpoint {endpoint} --access-key-file {access} --secret-key-file {secret}"))
 }

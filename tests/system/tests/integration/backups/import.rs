@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 
-use super::fixture::{Failpoints, Hospitals, TIMEOUT, run, small_fleet};
-use super::relocate::start_move;
+use crate::backups::fixture::{Failpoints, Hospitals, TIMEOUT, run, small_fleet};
+use crate::backups::relocate::start_move;
 
 /// The test makes its dumps on this server, and later moves an imported tenant there.
 const OTHER: &str = "eu-1";
@@ -32,7 +32,7 @@ async fn an_imported_database_is_unchanged_by_moves_and_restores() -> Result<()>
     let builder = failpoints.enable(small_fleet().regions(["vn", "eu"]));
     let fleet = builder.start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    super::transfer::databases_are_exported_and_imported(&app).await?;
+    crate::backups::transfer::databases_are_exported_and_imported(&app).await?;
     large_objects_are_allowed(&app).await.context("large objects")?;
     every_format_loads(&app).await.context("formats")?;
     invalid_bytes_are_refused(&app).await.context("encodings")?;

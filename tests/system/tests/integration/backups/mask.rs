@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{GROUP, run, small_fleet};
+use crate::backups::fixture::{GROUP, run, small_fleet};
 use crate::fixtures::leak_scan;
 use crate::migrations::fixture::Channel;
 

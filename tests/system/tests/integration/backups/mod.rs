@@ -1,35 +1,24 @@
 //! Tests of tenants' backups, restores, imports and exports, against real PostgreSQL.
 
-mod azure;
 mod base_backups;
 mod damage;
-mod disk_full;
 mod erase;
 mod exact;
 pub(crate) mod fixture;
 mod import;
 mod keys;
-mod kills;
-mod many_tables;
+mod long;
 mod mask;
 mod mounts;
-mod pgbackrest;
 mod point_in_time;
-mod reach;
 mod reclaim;
 mod registry;
 mod relocate;
 mod restore;
 mod reverted;
-mod s3;
-mod schedule;
-mod shutdown;
-mod standby;
 mod status;
 mod stores;
 mod transfer;
-mod upgrade;
-mod wal_faults;
 mod whole_server;
 
 use anyhow::{Context, Result};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Hospitals, small_fleet};
+use crate::backups::fixture::{Hospitals, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_written_to_the_mount_point_of_an_unmounted_store() -> Result<()> {

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use reeve_local::until;
 use serde_json::Value;
 
-use super::fixture::{Hospitals, TIMEOUT, small_fleet};
-use super::mounts::Unmounted;
+use crate::backups::fixture::{Hospitals, TIMEOUT, small_fleet};
+use crate::backups::mounts::Unmounted;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_registry_backs_itself_up_into_the_first_store_and_its_copy() -> Result<()> {

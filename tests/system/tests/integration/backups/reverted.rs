@@ -5,11 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use reeve_local::{Fleet, until};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
-use super::point_in_time::restore;
-use super::wal_faults::{moment, switch_wal};
+use crate::backups::fixture::{GROUP, Hospitals, moment, small_fleet, switch_wal};
+use crate::backups::point_in_time::restore;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reverted_host_refuses_tenant_connections_until_an_operator_resumes_the_group() -> Result<()> {
@@ -64,28 +62,6 @@ async fn a_reverted_host_refuses_tenant_connections_until_an_operator_resumes_th
     app.expect(&restore("hue", &time), 0, &[])?;
     app.expect_digest("hue", &archived).await?;
     drop(app);
-    fleet.shutdown().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_that_lost_its_wal_is_rebuilt_as_a_standby() -> Result<()> {
-    let fleet = Fleet::builder().nodes(1).members(2).start().await?;
-    let former = fleet.wait_replicated(GROUP).await?;
-    fleet.lose_host(former.name())?;
-    for file in fs::read_dir(former.postgres().data_dir().join("pg_wal"))? {
-        let path = file?.path();
-        if path.is_file() && path.extension().is_none() {
-            fs::remove_file(path)?;
-        }
-    }
-    until("a failover", TIMEOUT, async || {
-        Ok((fleet.primary(GROUP).await?.name() != former.name()).then_some(()))
-    })
-    .await?;
-    fleet.restore_host(former.name())?;
-    let primary = fleet.wait_replicated(GROUP).await?;
-    ensure!(primary.name() != former.name());
-    ensure!(former.postgres().ask("postgres", "SELECT pg_is_in_recovery()").await? == "t");
     fleet.shutdown().await
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::fixture::{Hospitals, small_fleet};
+use crate::backups::fixture::{Hospitals, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unrestorable_backups_are_reported_and_a_deleted_tenant_can_be_restored() -> Result<()> {

@@ -9,7 +9,7 @@ use reeve_client::v1;
 use reeve_local::until;
 use reeve_support::s3::{Options, Server};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, files_below, s3_flags, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_store_is_checked_and_its_copy_survives_the_loss_of_the_store() -> Result<()> {
@@ -20,28 +20,6 @@ async fn a_new_store_is_checked_and_its_copy_survives_the_loss_of_the_store() ->
     refuses_what_cannot_work(&app, &first).await.context("refusals")?;
     copy_outlives_the_first(&app, &first, &copy.display().to_string(), &copy).await?;
     loops_have_run(&app)?;
-    drop(app);
-    fleet.shutdown().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_works_as_a_copy_and_wrong_credentials_do_not_replace_working_ones() -> Result<()> {
-    let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
-    let app = Hospitals::new(&fleet, &["hue"]).await?;
-    fleet.add_backup_stores(7).await?;
-    let target = format!("s3://backups/vn {}", bucket_flags(&app, &server)?);
-    copy_outlives_the_first(&app, &fleet.backup_dir("vn"), &target, &server.folder().join("vn")).await?;
-
-    let elsewhere = Server::start(Options::default()).await?;
-    let add = |flags: &str| format!("backup store add s3://backups/vn --region vn --name far {flags}");
-    app.expect(&add(&bucket_flags(&app, &elsewhere)?), 1, &["backups are not there"])?;
-    let flags = bucket_flags(&app, &server)?;
-    fs::write(app.file("secret.key"), "mistyped")?;
-    app.expect(&add(&flags), 1, &["secret key does not match"])?;
-    app.back_up("hue").await?;
-
-    fleet.agent(GROUP)?.kill9_and_keep_down()?;
-    app.expect(&add(&bucket_flags(&app, &server)?), 0, &["not checked"])?;
     drop(app);
     fleet.shutdown().await
 }
@@ -75,7 +53,12 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
 
 /// Adds a second store as a copy of `first`, and checks that restores still work after `first` is lost. `target` is
 /// the copy's location as passed to `store add`. `copy` is the folder that contains the copy's files.
-async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str, copy: &Path) -> Result<()> {
+pub(super) async fn copy_outlives_the_first(
+    app: &Hospitals<'_>,
+    first: &Path,
+    target: &str,
+    copy: &Path,
+) -> Result<()> {
     let expired = app.back_up("hue").await?;
     app.expect("audit checkpoint", 0, &[])?;
     let marker = "deleted/t_000000000001";
@@ -175,8 +158,8 @@ fn folder(app: &Hospitals<'_>, name: &str, mode: u32) -> Result<PathBuf> {
 
 /// Returns the flags for connecting to the bucket. The endpoint uses `localhost`, because pgBackRest before 2.53
 /// cannot verify a certificate for an IP address.
-fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
-    let flags = super::s3::flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
+pub(super) fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
+    let flags = s3_flags(app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     Ok(format!("{flags} --ca-file {}", server.ca_file().display()))
 }
 

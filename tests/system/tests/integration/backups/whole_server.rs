@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, files_below, small_fleet};
 use crate::fixtures::reeve_program;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");

@@ -10,90 +10,23 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use reeve_cli::context_file::{Context as CliContext, Contexts};
-use reeve_client::{Credentials, IdentityFiles, JoinToken, KeyRequest};
+use reeve_client::{Credentials, IdentityFiles, KeyRequest};
 use reeve_local::{Fleet, Node, program, until};
 use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::fixtures::admin::onboard;
 use crate::fixtures::faketime::Clock;
-use crate::fixtures::guide_steps::{self, Step};
-use crate::fixtures::{SMALL_EHR, reeve_program};
+use crate::fixtures::guide_steps::Step;
+use crate::fixtures::reeve_program;
 
 /// The tests in this file run the commands from these sections of the guides.
 pub const SECTIONS: [&str; 2] = [LONG_SHUTDOWN, ADMIN_ACCESS];
-const LONG_SHUTDOWN: &str = "Start a fleet after a long shutdown";
-const ADMIN_ACCESS: &str = "Recover admin access";
+pub(super) const LONG_SHUTDOWN: &str = "Start a fleet after a long shutdown";
+pub(super) const ADMIN_ACCESS: &str = "Recover admin access";
 const HOUR: u64 = 3_600;
-const DAY: u64 = 24 * HOUR;
+pub(super) const DAY: u64 = 24 * HOUR;
 const TIMEOUT: Duration = Duration::from_secs(90);
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result<()> {
-    let builder = Fleet::builder().cluster("hospital").schema("ehr", SMALL_EHR);
-    let fleet = builder.direct().start().await?;
-    let agent = fleet.agent("vn-1")?;
-    let mut site = Site::of(&fleet)?;
-    symlink(agent.config(), site.path("agent.toml"))?;
-    onboard(&fleet, "cho-ray").await?;
-    site.enroll("service", "portal", "--dir portal")?;
-    site.psql("INSERT INTO patient (mrn, family_name, given_name, birth_date) VALUES ('OLD-1', 'Trần', 'An', '1990-01-01')")?;
-    site.ok("reeve cluster join-token --role admin --name late --ttl 24h --out late.token")?;
-    site.ok("reeve cluster join-token --role agent --name vn-1 --region vn --out early.token")?;
-    site.fails("reeve-agent --config agent.toml join --token-file early.token", "already joined")?;
-    agent.stop().await?;
-    let rotation = site.json("reeve secret rotate cho-ray --no-wait")?;
-    for node in fleet.nodes() {
-        node.stop().await?;
-    }
-
-    site.set_clock(60 * DAY);
-    site.fails("reeve whoami", "admin-token")?;
-    site.fails(&registry(""), "renew-certificate")?;
-    site.fails(&registry("--set keys.path=missing.key renew-certificate"), "the root key is required")?;
-    let steps = guide_steps::steps(LONG_SHUTDOWN)?;
-    let (on_nodes, others) = steps.split_at(steps.iter().take_while(|step| step.machine == "n1").count());
-    for node in fleet.nodes() {
-        for step in on_nodes {
-            match step.words.as_str() {
-                "sudo systemctl start reeve-registry" => node.start()?,
-                words => drop(site.ok(&words.replace("n1", &format!("n{}", node.id())))?),
-            }
-        }
-    }
-    // Request an admin token on every node. This also covers the followers, which forward the request to the leader.
-    for node in fleet.nodes() {
-        site.ok(
-            &registry("admin-token --name ann --out ann.token").replace("n1", &format!("n{}", node.id()))
-        )?;
-    }
-    site.follow(&guide_steps::steps(ADMIN_ACCESS)?).await?;
-    site.fails("reeve cluster enroll --token-file late.token --name late", "TOKEN_")?;
-    site.fails("reeve cluster check", "the certificate of spiffe://hospital/agent/vn-1 expired 59 days ago")?;
-    site.ok("reeve cluster join-token --role agent --name vn-2 --region vn --out other.token")?;
-    fs::write(site.path("foreign.token"), JoinToken::mint([7; 32])?.to_string())?;
-    for (token, why) in [("other", "is for agent vn-2"), ("foreign", "is for another cluster")] {
-        site.fails(&format!("reeve-agent --config agent.toml join --token-file {token}.token"), why)?;
-    }
-    site.follow(others).await?;
-
-    // `renew-certificate` made each node issue a certificate to itself. The audit log must show that each node has
-    // since replaced its self-issued certificate. The log must also contain every recovery step.
-    for node in fleet.nodes() {
-        let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
-        ensure!(issued == if node.id() == 1 { 1 } else { 2 }, "node {}: {issued}", node.id());
-    }
-    ensure!(site.audited("admin.recover", "person/ann")? == 4);
-    site.ok("reeve audit export audit.jsonl")?;
-    site.ok("reeve audit verify audit.jsonl")?;
-    // A password rotation was started before the shutdown. It must finish, and new operations must work.
-    let id = rotation["id"].as_str().with_context(|| format!("no id in {rotation}"))?;
-    site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
-    site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
-    ensure!(site.psql("SELECT family_name FROM patient WHERE mrn = 'OLD-1'")? == "Trần");
-    fleet.shutdown().await
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<()> {
@@ -218,7 +151,7 @@ fn a_persisted_development_fleet_starts_again_after_10_days() -> Result<()> {
 }
 
 /// An operator's working folder, and the fake clock that all programs share.
-struct Site<'a> {
+pub(super) struct Site<'a> {
     fleet: &'a Fleet,
     dir: tempfile::TempDir,
     clock: Clock,
@@ -227,7 +160,7 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     /// Creates the working folder and the CLI context that an operator would have after `cluster init`.
-    fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
+    pub(super) fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
         let site = Site { fleet, dir: tempfile::tempdir()?, clock: Clock::new()?, env: Vec::new() };
         symlink(fleet.dir(), site.path("reeve-hospital"))?;
         let files = fleet.admin_files();
@@ -240,12 +173,12 @@ impl<'a> Site<'a> {
         Ok(site)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Sets the fake clock `seconds` ahead of real time. Only programs that start after this call are affected.
-    fn set_clock(&mut self, seconds: u64) {
+    pub(super) fn set_clock(&mut self, seconds: u64) {
         self.env = self.clock.ahead(seconds);
         for (key, value) in &self.env {
             self.fleet.nodes().iter().for_each(|node| node.set_env(key, value));
@@ -270,7 +203,7 @@ impl<'a> Site<'a> {
     }
 
     /// Runs the commands of a guide.
-    async fn follow(&self, steps: &[Step]) -> Result<()> {
+    pub(super) async fn follow(&self, steps: &[Step]) -> Result<()> {
         for step in steps {
             match step.words.as_str() {
                 "reeve-agent --config agent.toml" => self.fleet.agent(&step.machine)?.start()?,
@@ -306,32 +239,32 @@ impl<'a> Site<'a> {
     }
 
     /// Runs a command that must succeed, and returns its stdout and stderr.
-    fn ok(&self, words: &str) -> Result<String> {
+    pub(super) fn ok(&self, words: &str) -> Result<String> {
         let output = self.command(words)?.output()?;
         ensure!(output.status.success(), "{words}: {}", text(&output));
         Ok(text(&output))
     }
 
-    fn fails(&self, words: &str, why: &str) -> Result<()> {
+    pub(super) fn fails(&self, words: &str, why: &str) -> Result<()> {
         let output = self.command(words)?.output()?;
         let printed = text(&output);
         ensure!(!output.status.success() && printed.contains(why), "{words}: expected {why:?} in {printed}");
         Ok(())
     }
 
-    fn json(&self, words: &str) -> Result<Value> {
+    pub(super) fn json(&self, words: &str) -> Result<Value> {
         Ok(serde_json::from_str(&self.ok(&format!("{words} -q -o json"))?)?)
     }
 
     /// Runs one statement as the service `portal`. The connection uses TLS and verifies PostgreSQL's certificate.
-    fn psql(&self, sql: &str) -> Result<String> {
+    pub(super) fn psql(&self, sql: &str) -> Result<String> {
         let mut command = self.command("reeve psql cho-ray --context portal -- -XAtq -c")?;
         let output = command.arg(sql).output()?;
         ensure!(output.status.success(), "{sql}: {}", text(&output));
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
 
-    fn enroll(&self, role: &str, name: &str, flags: &str) -> Result<()> {
+    pub(super) fn enroll(&self, role: &str, name: &str, flags: &str) -> Result<()> {
         self.ok(&format!(
             "reeve cluster join-token --context hospital --role {role} --name {name} --out {name}.token"
         ))?;
@@ -340,7 +273,7 @@ impl<'a> Site<'a> {
     }
 
     /// Counts the audit records that have this action and whose resource ends with `resource`.
-    fn audited(&self, action: &str, resource: &str) -> Result<usize> {
+    pub(super) fn audited(&self, action: &str, resource: &str) -> Result<usize> {
         let export = self.ok("reeve audit tail --shard fleet --limit 1000 -q -o jsonl")?;
         let records: Vec<Value> = export.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
         let matches = |record: &&Value| {
@@ -376,7 +309,7 @@ impl<'a> Site<'a> {
     }
 }
 
-fn registry(arguments: &str) -> String {
+pub(super) fn registry(arguments: &str) -> String {
     format!("reeve-registry --config reeve-hospital/n1/registry.toml {arguments}")
 }
 

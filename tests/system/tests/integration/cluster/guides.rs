@@ -76,7 +76,7 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
 
     // The module `certificate_expiry` runs these sections, because they need a clock that is two months ahead. Count
     // them as covered here.
-    operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
+    operator.played.extend(crate::cluster::certificate_expiry::SECTIONS.map(str::to_owned));
     ensure!(
         operator.played == guide_steps::headings(),
         "only these sections were run: {:?}",

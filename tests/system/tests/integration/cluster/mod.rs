@@ -6,6 +6,7 @@ pub(crate) mod certificate_expiry;
 pub(crate) mod debug_bundle;
 pub(crate) mod guides;
 pub(crate) mod http_proxy;
+mod long;
 pub(crate) mod membership;
 pub(crate) mod policies;
 pub(crate) mod webhook_edits;

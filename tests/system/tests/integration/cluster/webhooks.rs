@@ -22,18 +22,18 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 /// An HTTP server with one path for each webhook. The path `hung` never responds, and the path `moved` redirects.
 #[derive(Clone, Default)]
-struct Receiver {
+pub(super) struct Receiver {
     url: String,
-    inner: Arc<Mutex<Received>>,
+    pub(super) inner: Arc<Mutex<Received>>,
 }
 
 #[derive(Default)]
-struct Received {
+pub(super) struct Received {
     secrets: BTreeMap<String, String>,
     /// The error status to respond with, by webhook path and tenant slug.
     refusals: BTreeMap<(String, String), StatusCode>,
     accepted: Vec<(String, Value)>,
-    refused: Vec<Value>,
+    pub(super) refused: Vec<Value>,
     invalid: Vec<String>,
 }
 
@@ -72,7 +72,7 @@ async fn receive(
 }
 
 impl Receiver {
-    async fn start() -> Result<Receiver> {
+    pub(super) async fn start() -> Result<Receiver> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let receiver = Receiver { url: format!("http://{}", listener.local_addr()?), ..Receiver::default() };
         let app = Router::new().route("/{path}", post(receive)).with_state(receiver.clone());
@@ -80,7 +80,7 @@ impl Receiver {
         Ok(receiver)
     }
 
-    fn subscribe(&self, app: &Channel<'_>, name: &str, flags: &str) -> Result<String> {
+    pub(super) fn subscribe(&self, app: &Channel<'_>, name: &str, flags: &str) -> Result<String> {
         let add = format!("webhook add {name} --url {}/{name}?key=in-the-query{flags}", self.url);
         let added = app.admin.json(&add, 0)?;
         let secret = added["secret"].as_str().context("no secret")?.to_owned();
@@ -88,16 +88,16 @@ impl Receiver {
         Ok(secret)
     }
 
-    fn refuse(&self, path: &str, slug: &str, status: StatusCode) {
+    pub(super) fn refuse(&self, path: &str, slug: &str, status: StatusCode) {
         self.inner.lock().refusals.insert((path.to_owned(), slug.to_owned()), status);
     }
 
-    fn accept_all(&self) {
+    pub(super) fn accept_all(&self) {
         self.inner.lock().refusals.clear();
     }
 
     /// Returns all events that were accepted at `path`, including duplicates.
-    fn events(&self, path: &str) -> Vec<Value> {
+    pub(super) fn events(&self, path: &str) -> Vec<Value> {
         let received = self.inner.lock();
         let own = received.accepted.iter().filter(|(to, _)| to == path);
         own.map(|(_, event)| event.clone()).collect()
@@ -105,7 +105,7 @@ impl Receiver {
 
     /// Waits until the events accepted at `path` have exactly the `expected` types, in order. `about` names a tenant
     /// or a group. Events about anything else are ignored, and so are duplicates.
-    async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
+    pub(super) async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
         until(&format!("the events of {about} at {path}"), TIMEOUT, async || {
             let (events, mut ids) = (self.events(path), BTreeSet::new());
             let own =
@@ -121,13 +121,13 @@ impl Receiver {
     }
 }
 
-async fn listed(app: &Channel<'_>, name: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+pub(super) async fn listed(app: &Channel<'_>, name: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
     let is_it = |hook: &Value| hook["name"] == name && holds(hook);
     app.eventually("webhook ls", |all| all["webhooks"].as_array().is_some_and(|all| all.iter().any(is_it)))
         .await
 }
 
-fn has_error(hook: &Value, text: &str) -> bool {
+pub(super) fn has_error(hook: &Value, text: &str) -> bool {
     hook["state"] == "failing" && hook["error"].as_str().is_some_and(|error| error.contains(text))
 }
 
@@ -209,62 +209,5 @@ fn break_store(fleet: &Fleet) -> Result<()> {
         fs::rename(&dir, dir.with_extension("away"))?;
         fs::write(dir, "")?;
     }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
-    // The `wan` profile avoids spurious elections on a busy machine. An election would delay the test, because a new
-    // leader waits a minute before it records in the Raft log which events were delivered.
-    let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
-    let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
-    let receiver = Receiver::start().await?;
-    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
-    receiver.subscribe(&app, "all", "")?;
-    app.onboard("vn", &["hue", "vinh"]).await?;
-    let mut story = "created".to_owned();
-    receiver.expect("all", "hue", &story).await?;
-    for restarts_all in [false, true] {
-        receiver.refuse("all", "hue", StatusCode::SERVICE_UNAVAILABLE);
-        app.expect("tenant suspend hue", 0, &[])?;
-        app.expect("tenant resume hue", 0, &[])?;
-        listed(&app, "all", |hook| has_error(hook, "503")).await?;
-        let leader = fleet.leader().await?;
-        let all = (1..=3).map(|id| fleet.node(id)).collect::<Result<Vec<_>>>()?;
-        let victims = if restarts_all { all } else { vec![leader] };
-        victims.iter().try_for_each(|node| node.kill9())?;
-        receiver.accept_all();
-        if restarts_all {
-            victims.iter().try_for_each(|node| node.start())?;
-        }
-        story.push_str(" suspended resumed");
-        receiver.expect("all", "hue", &story).await?;
-        if !restarts_all {
-            leader.start()?;
-        }
-        listed(&app, "all", |hook| hook["state"] == "ok" && hook["pending"] == 0).await?;
-    }
-    let (accepted, refused) = (receiver.events("all"), receiver.inner.lock().refused.clone());
-    ensure!(refused.iter().all(|event| accepted.contains(event)), "{refused:#?}\n{accepted:#?}");
-
-    let primary = fleet.wait_replicated("vn-1").await?;
-    fleet.lose_host(primary.name())?;
-    receiver.expect("all", "vn-1", "failover").await?;
-
-    // Once the Raft log records that the events were delivered, a new leader must not send them again.
-    until("the delivery progress to be committed", TIMEOUT, async || {
-        let hook = app.admin.json("webhook ls", 0)?["webhooks"][0].clone();
-        let (_, records) = app.admin.code_and_output("audit tail --shard fleet --limit 100 -o wide")?;
-        let report = format!(" {} delivered", hook["delivered"]);
-        ensure!(hook["pending"] == 0 && records.contains(&report), "{hook}\n{records}");
-        Ok(Some(()))
-    })
-    .await?;
-    let delivered = receiver.events("all").len();
-    fleet.leader().await?.kill9()?;
-    fleet.leader().await?;
-    app.expect("tenant suspend vinh", 0, &[])?;
-    receiver.expect("all", "vinh", "created suspended").await?;
-    ensure!(receiver.events("all").len() == delivered + 1, "{:#?}", receiver.events("all"));
     Ok(())
 }

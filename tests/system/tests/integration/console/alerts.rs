@@ -2,12 +2,11 @@
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Role;
-use reeve_local::console::{self, Console};
+use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
-use super::chromium;
-use super::person::{Person, find};
+use crate::console::person::{Person, find};
 use crate::fixtures::webhook::{self, WebhookState};
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
@@ -37,30 +36,15 @@ async fn an_alert_links_to_its_tenant_and_runbook_and_can_be_acknowledged() -> R
     fleet.shutdown().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_pass_axe_and_notifications_can_omit_tenant_slugs() -> Result<()> {
-    let (fleet, received) = start("tenant_slugs = false").await?;
-    let app = exceed_a_quota(&fleet).await?;
-    let sent = notification(&received).await?.to_string();
-    ensure!(sent.contains("Tenant t_") && !sent.contains("cho-ray"), "{sent}");
-    let node = fleet.node(1)?;
-    chromium::run("alerts.js", async |_: &str| {
-        Ok(node.web_url() + &console::sign_in_path(node, fleet.admin()).await?)
-    })
-    .await?;
-    drop(app);
-    fleet.shutdown().await
-}
-
 /// Starts a fleet with an alert webhook. `settings` is added to the `[alerts]` section of the node's configuration.
-async fn start(settings: &str) -> Result<(Fleet, WebhookState)> {
+pub(super) async fn start(settings: &str) -> Result<(Fleet, WebhookState)> {
     let (url, received) = webhook::listen().await?;
     let settings = toml::from_str(&format!("[alerts]\nwebhook = {url:?}\n{settings}"))?;
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct();
     Ok((fleet.node_settings(settings).start().await?, received))
 }
 
-async fn exceed_a_quota(fleet: &Fleet) -> Result<Channel<'_>> {
+pub(super) async fn exceed_a_quota(fleet: &Fleet) -> Result<Channel<'_>> {
     let app = Channel::new(fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["cho-ray", "bach-mai"]).await?;
     let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 8000)";
@@ -70,7 +54,7 @@ async fn exceed_a_quota(fleet: &Fleet) -> Result<Channel<'_>> {
 }
 
 /// Waits for the webhook to receive the alert, and returns its annotations.
-async fn notification(received: &WebhookState) -> Result<Value> {
+pub(super) async fn notification(received: &WebhookState) -> Result<Value> {
     until("the notification", TIMEOUT, async || {
         let found = received.all().into_iter().find(|sent| sent.kind == "QuotaReached");
         Ok(found.map(|sent| sent.annotations))

@@ -5,7 +5,7 @@ use reeve_client::v1::Role;
 use reeve_local::Fleet;
 use reeve_local::console::Console;
 
-use super::person::{Person, expect_texts, find};
+use crate::console::person::{Person, expect_texts, find};
 use crate::migrations::fixture::{Channel, PATIENT};
 
 const RULE: &str =

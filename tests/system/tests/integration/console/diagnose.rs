@@ -8,8 +8,8 @@ use reeve_local::{Fleet, until};
 use sqlx::PgPool;
 use tokio::task::JoinHandle;
 
-use super::chromium;
-use super::person::{Person, find, text};
+use crate::console::chromium;
+use crate::console::person::{Person, find, text};
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const PAGE: &str = "/tenants/cho-ray?tab=sessions";

@@ -4,9 +4,8 @@ mod alerts;
 mod approvals;
 mod chromium;
 mod diagnose;
+mod long;
 pub(crate) mod person;
-mod story;
-mod tabs;
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::{self, Role, list_tenants_request::Order};

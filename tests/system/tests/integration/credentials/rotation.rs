@@ -8,7 +8,7 @@ use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;
 use sqlx::{Connection, PgConnection};
 
-use super::revocation::{self, Person};
+use crate::credentials::revocation::{self, Person};
 use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 

@@ -12,13 +12,13 @@ use reeve_local::{Binaries, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::{PATIENT, TIMEOUT};
+use crate::external::{PATIENT, TIMEOUT};
 use crate::fixtures::pty::Terminal;
 
 const READY: &str = "Press Ctrl-C to stop.";
-const CREATE: &str = "reeve tenant create acme --region vn --channel app";
-const INSERT: &str = r#"reeve psql acme -- -c "INSERT INTO patient (name) VALUES ('Lan')""#;
-const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
+pub(super) const CREATE: &str = "reeve tenant create acme --region vn --channel app";
+pub(super) const INSERT: &str = r#"reeve psql acme -- -c "INSERT INTO patient (name) VALUES ('Lan')""#;
+pub(super) const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
 /// A password with characters that are special in a URL, a password file, a shell or SQL.
 const PASSWORD: &str = r"p@ss:w/o#rd $x'\ %41";
 
@@ -31,7 +31,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     let (port, escaped) = (server.postgres().port(), PASSWORD.replace('\\', r"\\").replace(':', r"\:"));
     user.write(".pgpass", &format!("localhost:{port}:*:admin:{escaped}\n"))?;
 
-    let lines = include_str!("../../../../../docs/quickstart.md").lines();
+    let lines = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/quickstart.md")).lines();
     let commands = lines.filter(|line| line.starts_with("$ ") || line.starts_with("make "));
     let commands: Vec<&str> = commands.map(|line| line.trim_start_matches("$ ")).collect();
     let [
@@ -71,68 +71,6 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     let output = dev.interrupt()?;
     expect(&output, &["verified that none is left"])?;
     ensure!(!output.contains("p@ss"), "{output}");
-    assert_eq!(server.objects().await?, before);
-    Ok(())
-}
-
-#[tokio::test]
-async fn what_a_killed_run_left_can_be_cleaned_up_without_touching_a_running_fleet() -> Result<()> {
-    let options = Options { trust: true, ..Default::default() };
-    let server = laptop(options).await?;
-    let before = server.objects().await?;
-    let user = User::new()?;
-    let flag = format!("--postgres postgres://admin@127.0.0.1:{}", server.postgres().port());
-    let killed = user.start(&flag)?;
-    expect(&killed.output(), &["WARNING: the server asks for no password"])?;
-    user.run(CREATE)?;
-    let tenant = server.sql("postgres", "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1").await?;
-    killed.kill()?;
-
-    let next = user.start(&flag)?;
-    let clean = format!("reeve dev {flag} --clean");
-    expect(&next.output(), &["an earlier run left", &tenant, "--clean"])?;
-    user.run(&format!("{CREATE} && {INSERT}"))?;
-    expect(&user.run(&clean)?, &["verified that none is left"])?;
-    ensure!(!server.objects().await?.iter().any(|line| line.contains(&tenant)), "{tenant} is left");
-    expect(&user.run(&clean)?, &["nothing to remove"])?;
-    expect(&user.run(SELECT)?, &["Lan"])?;
-    next.interrupt()?;
-    assert_eq!(server.objects().await?, before);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_persisted_fleet_restarts_on_a_tls_server_without_a_superuser() -> Result<()> {
-    let (server, other) =
-        tokio::try_join!(Provider::start(Options::default()), Provider::start(Options::default()))?;
-    let before = server.objects().await?;
-    let user = User::new()?;
-    let flag = format!("--postgres {}", verified_url(&server)?);
-    let first = user.start(&format!("{flag} --persist fleet"))?;
-    ensure!(!first.output().contains("forwarder"), "{}", first.output());
-    user.run(&format!("{CREATE} && {INSERT}"))?;
-    let output = first.interrupt()?;
-    expect(&output, &["databases and roles stay"])?;
-    ensure!(!output.contains(&server.password()?), "{output}");
-    user.run(&format!("! grep -r {} fleet dev-runs", server.password()?))?;
-
-    expect(&user.run(&format!("reeve dev {flag} --clean"))?, &["nothing to remove"])?;
-    user.refused("--persist fleet", 2, "was started with --postgres")?;
-    let elsewhere = format!("--postgres {} --persist fleet", verified_url(&other)?);
-    user.refused(&elsewhere, 1, "has none of this fleet's databases")?;
-
-    let second = user.start(&format!("{flag} --persist fleet"))?;
-    expect(&user.run(SELECT)?, &["Lan"])?;
-    second.interrupt()?;
-    user.run("cp -a fleet copy")?;
-    user.refused(&format!("{flag} --persist copy"), 2, "moved or copied from")?;
-    user.run("mv fleet moved")?;
-    user.refused(&format!("{flag} --persist moved"), 2, "moved or copied from")?;
-    user.refused(&format!("{flag} --clean"), 2, "add --force")?;
-    expect(
-        &user.run(&format!("rm -r moved && reeve dev {flag} --clean --force"))?,
-        &["verified that none is left"],
-    )?;
     assert_eq!(server.objects().await?, before);
     Ok(())
 }
@@ -215,12 +153,6 @@ pub(super) async fn laptop(options: Options) -> Result<Provider> {
     let change = format!("ALTER ROLE admin PASSWORD $text${PASSWORD}$text$");
     server.sql("postgres", &change).await?;
     Ok(server)
-}
-
-fn verified_url(server: &Provider) -> Result<String> {
-    let (address, password) = (server.address(), server.password()?);
-    let (port, ca) = (address.port, address.ca_file.display());
-    Ok(format!("postgres://admin:{password}@127.0.0.1:{port}?sslrootcert={ca}"))
 }
 
 pub(super) fn expect(output: &str, texts: &[&str]) -> Result<()> {

@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
-use super::life_cycle::{NO_CONNECT, is_refused, kept_login};
-use super::{Channel, External, Options, REGION, TIMEOUT};
+use crate::external::life_cycle::{NO_CONNECT, is_refused, kept_login};
+use crate::external::{Channel, External, Options, REGION, TIMEOUT};
 
 const FOUND: i32 = 10;
 /// A tenant id that this cluster does not know, as if the tenant belonged to another Reeve cluster.
@@ -113,12 +113,7 @@ async fn checks_and_repairs_touch_only_this_clusters_objects() -> Result<()> {
     checks_and_repairs(false).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn checks_and_repairs_as_a_superuser_touch_only_this_clusters_objects() -> Result<()> {
-    checks_and_repairs(true).await
-}
-
-async fn checks_and_repairs(superuser: bool) -> Result<()> {
+pub(super) async fn checks_and_repairs(superuser: bool) -> Result<()> {
     let options = Options { superuser, plain_text: true, ..Options::default() };
     let isolation = "every_s = 1\nprobe_every_s = 2\nreap_after_s = 1\ndatabases = ['template1']\n\
         repair = ['F1', 'F6', 'F7', 'F8', 'F9', 'F10', 'F11']";
@@ -282,7 +277,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_restored() -> Result<(
 
     // Disable two login roles and restart the server. This simulates the promotion of a lagging replica that never
     // replayed the statements that enabled those roles.
-    let agent = external.fleet.agent(super::AGENT)?;
+    let agent = external.fleet.agent(crate::external::AGENT)?;
     agent.pause();
     let lose = format!("ALTER ROLE {hue}_a NOLOGIN PASSWORD NULL; ALTER ROLE {vinh}_a NOLOGIN");
     provider.sql("postgres", &lose).await?;

@@ -14,7 +14,7 @@ use reeve_support::key_services::Vault;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{GROUP, REGION};
+use crate::external::{GROUP, REGION};
 use crate::fixtures::admin::Admin;
 use crate::fixtures::reeve_program;
 

@@ -9,7 +9,7 @@ use reeve_local::until;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, PgConnection};
 
-use super::{Channel, External, GROUP, Options, TIMEOUT};
+use crate::external::{Channel, External, GROUP, Options, TIMEOUT};
 use crate::migrations::canary;
 use crate::migrations::fixture::pool;
 

@@ -1,23 +1,16 @@
 //! Tenants on a PostgreSQL server that a provider runs.
 
 mod adoption;
-mod certificates;
 mod copies;
 mod dev;
-mod failover;
 mod isolation;
 mod join;
 mod life_cycle;
-mod outages;
-mod patroni;
+mod long;
 mod pool;
-mod provider_copy;
-mod recipes;
 mod refusals;
 mod streams;
 mod switchover;
-mod takeover;
-mod upgrade;
 
 use std::collections::BTreeSet;
 

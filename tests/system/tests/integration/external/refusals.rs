@@ -8,7 +8,7 @@ use reeve_client::v1;
 use reeve_local::console::Console;
 use serde_json::Value;
 
-use super::{AGENT, Channel, External, Options, PATIENT, SPARE, TIMEOUT};
+use crate::external::{AGENT, Channel, External, Options, PATIENT, SPARE, TIMEOUT};
 use crate::migrations::fixture::all_of;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

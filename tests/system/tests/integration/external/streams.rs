@@ -9,7 +9,7 @@ use reeve_local::consumer::Consumer;
 use reeve_local::until;
 use serde_json::Value;
 
-use super::{AGENT, Channel, External, GROUP, Options, REGION, SPARE, TIMEOUT};
+use crate::external::{AGENT, Channel, External, GROUP, Options, REGION, SPARE, TIMEOUT};
 
 const SCHEMA: &str = "
     CREATE TYPE mood AS ENUM ('calm');

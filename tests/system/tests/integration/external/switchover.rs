@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::{External, Options, REGION};
+use crate::external::{External, Options, REGION};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_switchover_hands_the_group_to_its_spare_agent() -> Result<()> {

@@ -12,18 +12,18 @@ use tempfile::TempDir;
 
 use crate::fixtures::admin::Admin;
 
-const TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 const MEMBERS: [&str; 3] = ["vn-1", "vn-2", "vn-3"];
 
 /// A private installation of PostgreSQL. The `postgres` binary is copied, so that a test can replace it. All other
 /// files are symlinks to the system's installation.
-struct Programs {
+pub(super) struct Programs {
     root: TempDir,
     original: PathBuf,
 }
 
 impl Programs {
-    fn install() -> Result<Programs> {
+    pub(super) fn install() -> Result<Programs> {
         let bin =
             std::env::var_os("REEVE_TEST_PG_BIN").unwrap_or_else(|| "/usr/lib/postgresql/15/bin".into());
         let (bin, root) = (Path::new(&bin), tempfile::tempdir()?);
@@ -43,13 +43,13 @@ impl Programs {
     }
 
     /// Replaces `postgres` as a package manager does: by a rename, without touching running processes.
-    fn update(&self) -> Result<()> {
+    pub(super) fn update(&self) -> Result<()> {
         let new = self.root.path().join("bin/postgres.new");
         fs::copy(&self.original, &new)?;
         Ok(fs::rename(&new, new.with_extension(""))?)
     }
 
-    async fn fleet(&self, members: usize) -> Result<Fleet> {
+    pub(super) async fn fleet(&self, members: usize) -> Result<Fleet> {
         let bin = self.root.path().join("bin");
         let builder = Fleet::builder().nodes(1).regions(["vn"]).members(members);
         let builder = builder.agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", &bin.to_string_lossy());
@@ -58,7 +58,7 @@ impl Programs {
 }
 
 /// Runs a command, and checks its exit code and parts of its output.
-fn expect(admin: &Admin<'_>, command: &str, code: i32, texts: &[&str]) -> Result<String> {
+pub(super) fn expect(admin: &Admin<'_>, command: &str, code: i32, texts: &[&str]) -> Result<String> {
     let (got, output) = admin.code_and_output(&format!("{command} --timeout 180s"))?;
     ensure!(
         got == Some(code) && texts.iter().all(|text| output.contains(text)),
@@ -67,16 +67,16 @@ fn expect(admin: &Admin<'_>, command: &str, code: i32, texts: &[&str]) -> Result
     Ok(output)
 }
 
-async fn wait_for_output(admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<String> {
+pub(super) async fn wait_for_output(admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<String> {
     until(command, TIMEOUT, async || expect(admin, command, 0, texts).map(Some)).await
 }
 
-async fn started(fleet: &Fleet, member: &str) -> Result<f64> {
+pub(super) async fn started(fleet: &Fleet, member: &str) -> Result<f64> {
     let query = "SELECT extract(epoch FROM pg_postmaster_start_time())";
     Ok(fleet.postgres(member)?.ask("postgres", query).await?.trim().parse()?)
 }
 
-async fn wait_for_restart(fleet: &Fleet, member: &str, after: f64) -> Result<f64> {
+pub(super) async fn wait_for_restart(fleet: &Fleet, member: &str, after: f64) -> Result<f64> {
     until(&format!("{member} to restart"), TIMEOUT, async || {
         Ok(Some(started(fleet, member).await?).filter(|at| *at > after))
     })
@@ -168,29 +168,4 @@ async fn zones(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
         expect(admin, command, code, &[text])?;
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_member_group_alerts_while_automatic_restarts_are_off() -> Result<()> {
-    let programs = Programs::install()?;
-    let fleet = programs.fleet(1).await?;
-    let admin = Admin::of(&fleet)?;
-    expect(&admin, "group maintenance vn-1 --automatic-restarts off", 0, &[])?;
-    let before = started(&fleet, "vn-1").await?;
-    programs.update()?;
-    wait_for_output(&admin, "group get vn-1", &["PostgreSQL was updated on vn-1"]).await?;
-    until("the alert", TIMEOUT, async || {
-        let (_, alerts) = admin.code_and_output("alert ls -o json")?;
-        Ok((alerts.contains("RestartPending") && alerts.contains("automatic restarts are off")).then_some(()))
-    })
-    .await?;
-    ensure!(started(&fleet, "vn-1").await? <= before, "PostgreSQL was restarted");
-
-    expect(&admin, "group maintenance vn-1 --automatic-restarts on", 0, &[])?;
-    wait_for_restart(&fleet, "vn-1", before).await?;
-    until("the warning to clear", TIMEOUT, async || {
-        Ok(admin.json("group get vn-1", 0)?["restart_pending"].is_null().then_some(()))
-    })
-    .await?;
-    fleet.shutdown().await
 }

@@ -1,6 +1,5 @@
 //! Tests of the commands that manage tenants, groups, schemas and operations.
 
-mod advice;
 pub(crate) mod cdc;
 mod cdc_edits;
 mod cdc_failover;
@@ -8,15 +7,13 @@ mod checkpoints;
 mod compliance;
 pub(crate) mod encryption;
 pub(crate) mod group_config;
-mod hostile_settings;
-pub(crate) mod integrity;
 mod isolation;
 mod load_history;
+mod long;
 mod maintain;
 pub(crate) mod maintenance;
 pub(crate) mod networks;
 pub(crate) mod offline;
-mod replication;
 mod residency;
 pub(crate) mod scheduling;
 pub(crate) mod schema;
@@ -26,6 +23,4 @@ pub(crate) mod tenant_files;
 pub(crate) mod tenant_health;
 pub(crate) mod tenant_lifecycle;
 pub(crate) mod tenants;
-mod urls;
 pub(crate) mod usage;
-mod waits;

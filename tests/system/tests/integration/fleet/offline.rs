@@ -17,13 +17,13 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
 /// A service at the site. It reaches the registry through a link that the test can cut.
-struct Service {
+pub(super) struct Service {
     folder: TempDir,
     node: String,
 }
 
 impl Service {
-    async fn enroll(fleet: &Fleet, name: &str, link: &FaultProxy) -> Result<Service> {
+    pub(super) async fn enroll(fleet: &Fleet, name: &str, link: &FaultProxy) -> Result<Service> {
         let (token, key) = (fleet.token(Role::Service, name, "", &[]).await?, KeyRequest::generate()?);
         let identity = join::enroll(&fleet.addresses(), &token, &key).await?.identity;
         let folder = tempfile::tempdir()?;
@@ -47,11 +47,11 @@ impl Service {
     }
 
     /// Starts a client as a new process would, with only the files on disk.
-    fn start(&self) -> Result<reeve_client::Fleet> {
+    pub(super) fn start(&self) -> Result<reeve_client::Fleet> {
         Ok(self.builder().offline_cache(self.cache()).build()?)
     }
 
-    async fn wait_saved(&self, text: &str, is_there: bool) -> Result<()> {
+    pub(super) async fn wait_saved(&self, text: &str, is_there: bool) -> Result<()> {
         until(&format!("the cache to be updated (contains {text}: {is_there})"), TIMEOUT, async || {
             let has_it = String::from_utf8_lossy(&fs::read(self.cache())?).contains(text);
             Ok((has_it == is_there).then_some(()))
@@ -60,27 +60,27 @@ impl Service {
     }
 }
 
-async fn open_link(fleet: &Fleet) -> Result<FaultProxy> {
+pub(super) async fn open_link(fleet: &Fleet) -> Result<FaultProxy> {
     let node = fleet.addresses().remove(0);
     let port = node.rsplit(':').next().context("no port")?.parse()?;
     FaultProxy::open("site", free_ports(1)?[0], port).await
 }
 
 /// Resolves the tenant, and writes through a connection that verifies the server's certificate.
-async fn write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
+pub(super) async fn write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
     let tenant = service.resolve(&Selector::slug(slug)?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     sqlx::query("INSERT INTO patient (name) VALUES ('Lan')").execute(&pool).await?;
     Ok(())
 }
 
-async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
+pub(super) async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
     until(&format!("a write to {slug}"), TIMEOUT, async || write(service, slug).await.map(Some)).await
 }
 
 /// Waits until the service and the agents of vn-1 have two-week certificates. A certificate is renewed at half its
 /// lifetime, so at least one week of validity remains whenever the site goes offline.
-async fn wait_for_long_certificates(fleet: &Fleet, service: &Service) -> Result<()> {
+pub(super) async fn wait_for_long_certificates(fleet: &Fleet, service: &Service) -> Result<()> {
     until("the longer certificates", TIMEOUT, async || {
         let mut ends = vec![service.files().credentials()?.not_after()];
         for agent in fleet.members("vn-1") {
@@ -164,64 +164,5 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     ward.wait_saved("hue.", false).await?;
     second.close().await;
     drop((app, revoked));
-    fleet.shutdown().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins() -> Result<()> {
-    let settings = toml::toml! {
-        [access]
-        certificate_lifetime_ms = 90000
-    };
-    let mut fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).node_settings(settings).start().await?;
-    fleet.add_member("vn-1", "vn").await?;
-    fleet.wait_replicated("vn-1").await?;
-    let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
-    app.onboard("vn", &["hue"]).await?;
-    app.onboard("eu", &["paris"]).await?;
-    let link = open_link(&fleet).await?;
-    let ward = Service::enroll(&fleet, "ward", &link).await?;
-    let first = ward.start()?;
-    app.expect("group offline vn-1 --for 7d --service ward", 0, &["cannot fail over"])?;
-    ward.wait_saved("hue.", true).await?;
-    wait_for_long_certificates(&fleet, &ward).await?;
-    write(&first, "paris").await?;
-    ward.wait_saved("paris.", false).await?;
-    let epoch = app.admin.json("group get vn-1", 0)?["epoch"].clone();
-
-    link.set(ProxyMode::Freeze);
-    for agent in fleet.agents() {
-        fleet.cut_from_registry(agent.name());
-    }
-    app.expect("secret rotate hue --no-wait", 0, &[])?;
-    // Keep writing to vn-1 for longer than a normal certificate lasts. The group eu-1 is not configured for offline
-    // use, so it has a normal certificate, and the loop ends when that certificate has expired. The primary of vn-1
-    // stays writable without the registry, because the standby renews the primary's lease.
-    while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
-        write(&first, "hue").await.context("while the site is cut off")?;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    let control = app.service.resolve(&Selector::slug("paris")?).await?;
-    let pool = app.service.pool(&control, Access::Write).await?;
-    let refused = pool.acquire().await.err().context("the certificate of eu-1 has not expired")?;
-    ensure!(refused.to_string().to_lowercase().contains("expired"), "{refused}");
-    drop(first);
-    let second = ward.start()?;
-    write(&second, "hue").await.context("after a restart")?;
-
-    link.set(ProxyMode::Pass);
-    for agent in fleet.members("vn-1") {
-        fleet.restore_host(agent.name())?;
-    }
-    fleet.wait_replicated("vn-1").await?;
-    ensure!(app.admin.json("group get vn-1", 0)?["epoch"] == epoch);
-    // The password rotation could not proceed while the link was down. It must continue, and the service must receive
-    // the new password.
-    until("the next password", TIMEOUT, async || {
-        Ok((second.resolve(&Selector::slug("hue")?).await?.credential_version == 2).then_some(()))
-    })
-    .await?;
-    eventually_write(&second, "hue").await?;
-    drop((app, second));
     fleet.shutdown().await
 }

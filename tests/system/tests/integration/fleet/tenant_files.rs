@@ -35,7 +35,7 @@ impl Files<'_> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn common_file_formats_are_accepted_and_invalid_files_are_refused_with_the_cause() -> Result<()> {
     let schema = tempfile::tempdir()?;
-    let fleet = super::tenants::fleet(1, schema.path()).await?;
+    let fleet = crate::fleet::tenants::fleet(1, schema.path()).await?;
     let files = Files { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };
     a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(&files)?;
     yaml_reads_like_csv_and_keeps_text_as_text(&files)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Channel, conda};
+use crate::migrations::fixture::Channel;
 
 /// A migration that overloads two built-in functions with versions that always fail. An extension's install script
 /// runs as a superuser, so it must never call a tenant's overloads.
@@ -31,23 +31,7 @@ async fn postgis_and_pg_partman_work_throughout_the_tenant_lifecycle() -> Result
     through_a_tenants_life("/usr/lib/postgresql/15/bin", "postgis-3", file, works).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pgvector_works_throughout_the_tenant_lifecycle() -> Result<()> {
-    let Some(bin) = conda(&["pgvector", "postgresql=18", "pgvector"])? else {
-        return Ok(reeve_support::skip("install micromamba")?);
-    };
-    let file = "CREATE EXTENSION vector; CREATE TABLE note (id int, meaning vector(2));
-        CREATE INDEX ON note USING hnsw (meaning vector_l2_ops); INSERT INTO note VALUES (1, '[1,1]'), (2, '[9,9]');";
-    through_a_tenants_life(
-        &bin,
-        "vector",
-        file,
-        "SELECT concat(id = 2) FROM note ORDER BY meaning <-> '[8,8]' LIMIT 1",
-    )
-    .await
-}
-
-async fn through_a_tenants_life(bin: &str, library: &str, file: &str, works: &str) -> Result<()> {
+pub(super) async fn through_a_tenants_life(bin: &str, library: &str, file: &str, works: &str) -> Result<()> {
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn", "eu"])

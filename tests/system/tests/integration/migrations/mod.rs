@@ -1,21 +1,16 @@
 //! Tests of migrations, rollouts and drift checks, through the CLI and against real PostgreSQL.
 
-mod atlas;
 pub(crate) mod canary;
 mod data_loss;
 mod drift;
-mod errors;
 mod exec;
 mod extensions;
-mod faults;
 pub(crate) mod fixture;
-mod folders;
-mod histories;
 mod layouts;
+mod long;
 mod one_tenant;
 mod other_runners;
 mod privacy;
-mod privileges;
 mod rollouts;
 mod trials;
 mod under_load;

@@ -10,7 +10,7 @@ use reeve_local::Fleet;
 use serde_json::Value;
 use sqlx::Executor;
 
-use super::fixture::{Channel, PATIENT, all_of};
+use crate::migrations::fixture::{Channel, PATIENT, all_of};
 
 /// Statements whose errors can quote the patient's name.
 const ERRORS: [&str; 28] = [

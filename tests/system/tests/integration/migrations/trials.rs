@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Channel, PATIENT, all_of};
+use crate::migrations::fixture::{Channel, PATIENT, all_of};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migrations_and_dumps_are_tested_on_a_scratch_database_first() -> Result<()> {

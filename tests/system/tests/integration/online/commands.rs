@@ -8,11 +8,11 @@ use reeve_client::v1::operation::State;
 use reeve_local::console::Console;
 use reeve_local::until;
 
-use super::{
+use crate::console::person::Person;
+use crate::online::{
     Hospitals, SOURCE, TARGET, TIMEOUT, expect_group, expect_no_leftovers, operation, start_move, two_groups,
     wait_ready, with_tenant,
 };
-use crate::console::person::Person;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_moves_each_tenant_as_the_dry_run_predicted() -> Result<()> {

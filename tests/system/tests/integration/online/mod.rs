@@ -3,9 +3,8 @@
 mod commands;
 mod following;
 mod import;
+mod long;
 mod rebalance;
-mod slots;
-mod streams;
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1;

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1;
 use reeve_local::console::Console;
 
-use super::commands::{OBSTACLE, add_obstacle};
-use super::{Hospitals, SOURCE, TARGET, expect_group, expect_no_leftovers, two_groups, with_tenant};
 use crate::console::person::Person;
 use crate::fixtures::pty::Terminal;
+use crate::online::commands::{OBSTACLE, add_obstacle};
+use crate::online::{Hospitals, SOURCE, TARGET, expect_group, expect_no_leftovers, two_groups, with_tenant};
 
 /// An empty database takes about 8 MB. With a minimum gap of 4 MB, one extra database makes two groups uneven.
 const REBALANCE: &str = "rebalance --min-size-gap 4MB";

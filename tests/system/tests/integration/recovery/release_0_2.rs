@@ -14,7 +14,7 @@ use reeve_local::until;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::last_release::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, Release, ReleaseData, TIMEOUT};
+use crate::recovery::last_release::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, Release, ReleaseData, TIMEOUT};
 
 /// An HTTP server that receives events. It must listen on the address that `scripts/record-release.sh` configured when
 /// it recorded the release's test data.

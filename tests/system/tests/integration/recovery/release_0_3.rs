@@ -10,8 +10,8 @@ use reeve_local::{Provider, free_ports, program};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::last_release::{Process, RELEASE_0_3, ReleaseData};
-use super::release_0_2::{Sink, check_keys_policies_streams_and_events};
+use crate::recovery::last_release::{Process, RELEASE_0_3, ReleaseData};
+use crate::recovery::release_0_2::{Sink, check_keys_policies_streams_and_events};
 
 /// PostgreSQL 15 wrote the external server's data directory, so the test must use that version.
 const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";

@@ -6,12 +6,11 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use reeve_local::Provider;
 use reeve_local::provider::SUPERUSER;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::last_release::{RELEASE_0_4, ReleaseData};
-use super::release_0_2::{Sink, check_keys_policies_streams_and_events};
-use super::release_0_3::{check_additions, check_external_group, start_agent, start_server};
-use crate::fixtures::reeve_program;
+use crate::recovery::last_release::{RELEASE_0_4, ReleaseData};
+use crate::recovery::release_0_2::{Sink, check_keys_policies_streams_and_events};
+use crate::recovery::release_0_3::{check_additions, check_external_group, start_agent, start_server};
 
 /// The adopted databases. The second is sealed.
 const DATABASES: [&str; 2] = ["Clinic A", "clinic_b"];
@@ -55,24 +54,6 @@ async fn a_node_keeps_its_state_and_an_agent_gives_adopted_databases_back() -> R
     let before = stored.read("before-adoption.sql")?;
     ensure!(before.contains("GRANT SELECT ON TABLE public.ward TO reports"), "{before}");
     assert_eq!(owners_and_grants(&released), owners_and_grants(&before));
-    Ok(())
-}
-
-#[test]
-fn the_store_and_the_recovery_key_are_enough_to_recover() -> Result<()> {
-    let stored = ReleaseData::unpack(&RELEASE_0_4)?;
-    // If the test runs as root, PostgreSQL runs as another user, who must read the store.
-    ensure!(Command::new("chmod").args(["-R", "a+rX"]).arg(stored.dir.path()).status()?.success());
-    let mut rehearse = stored.command(reeve_program());
-    let output = rehearse
-        .args("recover store --key-file recovery.key --rehearse --dir . -o json".split(' '))
-        .output()?;
-    let report: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
-    let tenants = report["tenants"].as_array().context("no tenants")?;
-    let recovered = tenants.iter().filter(|tenant| tenant["state"] == "recovered");
-    // The other tenants are on the external server.
-    let slugs: Vec<&Value> = recovered.map(|tenant| &tenant["tenant"]).collect();
-    assert_eq!(slugs, ["one", "one-earlier", "two"], "{report}");
     Ok(())
 }
 

@@ -5,8 +5,8 @@ use reeve_local::nginx::Nginx;
 use reeve_local::until;
 use serde_json::{Value, json};
 
-use super::fixture::{Browser, TIMEOUT};
-use super::{World, vera};
+use crate::sign_in::fixture::{Browser, TIMEOUT};
+use crate::sign_in::{World, vera};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn people_sign_in_with_each_provider_behind_nginx() -> Result<()> {
@@ -115,7 +115,7 @@ impl World {
             tabs.push((path, browser.get(&format!("{}{link}", self.web)).await?));
         }
         let link = self.admin("console")?;
-        let page = browser.clone().get(super::text(&link["url"])).await?;
+        let page = browser.clone().get(crate::sign_in::text(&link["url"])).await?;
         ensure!(page.body.contains("url=/audit?since=2h"), "{page:?}");
         for (path, started) in tabs {
             let callback = browser.follow(&self.provider, started).await?.location;

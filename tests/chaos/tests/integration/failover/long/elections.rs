@@ -6,7 +6,7 @@ use reeve_client::v1::manage_replication_request::{Action, Failover};
 use reeve_client::v1::promotion::Cause;
 use reeve_client::v1::{CreateRegionRequest, MemberRole, Region};
 
-use super::fixture::{GROUP, LoadedGroup, Primary, builder, forced_failover, onboard_load_tenants};
+use crate::failover::fixture::{GROUP, LoadedGroup, Primary, builder, forced_failover, onboard_load_tenants};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_registry_leader_may_die_before_and_during_a_failover() -> Result<()> {

@@ -8,7 +8,7 @@ use reeve_client::grpc::Api;
 use reeve_client::v1::{MemberRole, ReplicationReport, SyncReplicationRequest};
 use reeve_local::ProxyMode;
 
-use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, builder};
+use crate::failover::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_survives_an_agent_restart_but_the_guard_stops_it_if_the_agent_stays_dead() -> Result<()> {

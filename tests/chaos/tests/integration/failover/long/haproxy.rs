@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use super::admission::{onboard, switch_over};
-use super::fixture::{GROUP, TIMEOUT, builder};
+use crate::failover::admission::{onboard, switch_over};
+use crate::failover::fixture::{GROUP, TIMEOUT, builder};
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/haproxy.md");
+const GUIDE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/haproxy.md"));
 const INSTALLED: &str = "/usr/sbin/haproxy";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,7 +5,7 @@ use reeve_chaos::invariants::one_writer_per_group;
 use reeve_chaos::violation::is_broken;
 use reeve_local::until;
 
-use super::fixture::{LoadedGroup, TIMEOUT, builder};
+use crate::failover::fixture::{LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_ignores_the_lease() -> Result<()> {

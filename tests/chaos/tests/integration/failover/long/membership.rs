@@ -13,7 +13,7 @@ use reeve_domain::cluster::version::{OLDEST, RELEASE_0_4};
 use reeve_local::{Agent, Binaries, Fleet, until};
 use tempfile::TempDir;
 
-use super::fixture::{LoadedGroup, Primary, TIMEOUT, builder, onboard_load_tenants};
+use crate::failover::fixture::{LoadedGroup, Primary, TIMEOUT, builder, onboard_load_tenants};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> Result<()> {

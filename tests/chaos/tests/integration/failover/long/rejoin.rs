@@ -9,7 +9,7 @@ use reeve_chaos::faults::disk::full::SmallDisk;
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_local::{ProxyMode, until};
 
-use super::fixture::{LoadedGroup, Primary, TIMEOUT, builder};
+use crate::failover::fixture::{LoadedGroup, Primary, TIMEOUT, builder};
 
 const DIVERGED: &str = "a row that no standby received";
 

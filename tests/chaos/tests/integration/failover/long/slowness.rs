@@ -11,7 +11,7 @@ use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{CreateBackupRequest, Operation, operation};
 use reeve_local::{Builder, ProxyMode, tenants};
 
-use super::fixture::{LoadedGroup, TENANT, TIMEOUT, builder, create_tenant};
+use crate::failover::fixture::{LoadedGroup, TENANT, TIMEOUT, builder, create_tenant};
 
 /// The environment variable that sets how often the CPU starvation test simulates the loss of the primary's host.
 const HOST_LOSSES: &str = "REEVE_HOST_LOSSES";

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use reeve_client::v1::Durability;
 use reeve_client::v1::manage_replication_request::Action;
 
-use super::fixture::{LoadedGroup, builder};
+use crate::failover::fixture::{LoadedGroup, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_keeps_writing_without_the_registry_or_without_one_standby() -> Result<()> {

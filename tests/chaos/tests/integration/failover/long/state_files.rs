@@ -9,8 +9,8 @@ use reeve_client::v1::ListFindingsRequest;
 use reeve_local::{Agent, Fleet, http, until};
 use sqlx::postgres::PgConnectOptions;
 
-use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
-use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
+use crate::failover::admission::{connect, onboard, open, scan, suspend, wait_refused};
+use crate::failover::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
 /// The files to damage in each round, relative to a member's folder. The agent can recover from the loss of some files
 /// by using another file, so such files are never damaged in the same round.

@@ -12,7 +12,9 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection, PgConnection};
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::fixture::{GROUP, LoadedGroup, TENANT, TIMEOUT, builder, create_tenant, domain, wait_done};
+use crate::failover::fixture::{
+    GROUP, LoadedGroup, TENANT, TIMEOUT, builder, create_tenant, domain, wait_done,
+};
 
 /// The SQLSTATE class of a login that PostgreSQL refuses.
 const INVALID_AUTHORIZATION: &str = "28";

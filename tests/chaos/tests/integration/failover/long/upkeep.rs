@@ -9,7 +9,7 @@ use reeve_client::v1::manage_replication_request::Action;
 use reeve_client::v1::promotion::Cause;
 use reeve_local::{Agent, until};
 
-use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
+use crate::failover::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_stops_or_crashes_is_replaced() -> Result<()> {

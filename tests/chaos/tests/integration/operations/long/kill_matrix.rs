@@ -17,7 +17,7 @@ use reeve_client::v1::{
 use reeve_domain::machine::operation::Kind;
 use reeve_local::{tenants, until};
 
-use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
+use crate::operations::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 
 /// The paths in the agent's folder that keep history, and so may still mention a deleted tenant.
 const HISTORY_PATHS: [&str; 4] = ["audit", "journal", "records", "postgres.log"];

@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::systemd::{System, destroy, with_packages};
 use crate::fixture::sandbox::Sandbox;
 use crate::fixture::{list, run, text, wait};
+use crate::long::packages::systemd::{System, destroy, with_packages};
 
 const INSTALL: &str =
     "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb

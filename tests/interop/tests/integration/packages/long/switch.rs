@@ -17,9 +17,9 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Executor, Row};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::TIMEOUT;
-use super::driver::{DRIVERS, Driver};
-use super::load::{Load, Tenant};
+use crate::packages::TIMEOUT;
+use crate::packages::driver::{DRIVERS, Driver};
+use crate::packages::load::{Load, Tenant};
 
 const PASSWORD: &str = "the-password-of-the-pool";
 const HOLD_MS: u64 = 50;

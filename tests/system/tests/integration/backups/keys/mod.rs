@@ -1,7 +1,7 @@
 //! Rotates keys and changes the key provider on a running fleet. Older backups, snapshots and passwords must stay
 //! readable.
 
-mod faults;
+mod long;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

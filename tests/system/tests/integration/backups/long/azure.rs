@@ -10,7 +10,7 @@ use reeve_local::{free_ports, until};
 use reeve_support::https::Ca;
 use tokio::process::{Child, Command};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 
 /// No request goes to this host, because every command has `--endpoint`.
 const ACCOUNT: &str = "https://reeve.blob.core.windows.net";

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::fixture::{GROUP, Hospitals, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, small_fleet};
 
 /// A file system in memory. Mounting it needs root.
 pub struct SmallDisk(PathBuf);

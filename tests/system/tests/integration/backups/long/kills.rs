@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::{Fleet, tenants, until};
 
-use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
+use crate::backups::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
 
 #[derive(Clone, Copy, Debug)]
 enum Victim {

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use super::fixture::small_fleet;
+use crate::backups::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
 
 const TABLES: usize = 2_000;

@@ -4,10 +4,10 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
-use super::point_in_time::restore;
-use super::stores::pgbackrest;
-use super::wal_faults::{repository, switch_wal};
+use crate::backups::fixture::{GROUP, Hospitals, files_below, small_fleet, switch_wal};
+use crate::backups::long::wal_faults::repository;
+use crate::backups::point_in_time::restore;
+use crate::backups::stores::pgbackrest;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_hosts_time_zone_and_environment_do_not_affect_base_backups() -> Result<()> {

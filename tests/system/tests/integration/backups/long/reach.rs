@@ -9,10 +9,9 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 use tempfile::TempDir;
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
-use super::point_in_time::restore;
-use super::wal_faults::{moment, switch_wal};
-use super::whole_server::{PATIENTS, ask, open_folder};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, files_below, moment, small_fleet, switch_wal};
+use crate::backups::point_in_time::restore;
+use crate::backups::whole_server::{PATIENTS, ask, open_folder};
 use crate::fixtures::faketime::libfaketime;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

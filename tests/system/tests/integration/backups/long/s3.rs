@@ -10,7 +10,7 @@ use reeve_support::s3::{ACCESS_KEY, BUCKET, Fault, Options, Rule, SECRET_KEY, Se
 use serde_json::json;
 use tokio::process::{Child, Command};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, files_below, s3_flags, small_fleet};
 
 const URL: &str = "s3://backups/vn";
 
@@ -18,7 +18,7 @@ const URL: &str = "s3://backups/vn";
 async fn no_backup_is_lost_when_requests_to_the_bucket_fail() -> Result<()> {
     let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    let flags = format!("{} --ca-file {}", flags(&app, &server.endpoint())?, server.ca_file().display());
+    let flags = format!("{} --ca-file {}", s3_flags(&app, &server.endpoint())?, server.ca_file().display());
     let add = format!("backup store add {URL} --region vn --pitr-days 0 {flags}");
     app.expect(&format!("{add} --no-check --sse-kms-key-id alias/a"), 0, &[])?;
     app.expect(&format!("{add} --no-check"), 0, &["keeps its option --sse-kms-key-id alias/a"])?;
@@ -65,7 +65,7 @@ async fn seaweedfs_keeps_backups_that_outlive_the_registry() -> Result<()> {
     };
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    let flags = flags(&app, &endpoint)?;
+    let flags = s3_flags(&app, &endpoint)?;
     app.expect(&format!("backup store add {URL} --region vn --pitr-days 0 {flags}"), 0, &[])?;
     let expired = app.back_up("hue").await?;
     app.add_scans("hue", 9).await?;
@@ -91,13 +91,6 @@ async fn seaweedfs_keeps_backups_that_outlive_the_registry() -> Result<()> {
     ensure!(app.digest_of_dump(&out).await? == before);
     drop(app);
     fleet.shutdown().await
-}
-
-pub fn flags(app: &Hospitals<'_>, endpoint: &str) -> Result<String> {
-    let (access, secret) = (app.file("access.key"), app.file("secret.key"));
-    fs::write(&access, format!("{ACCESS_KEY}\n"))?;
-    fs::write(&secret, format!("{SECRET_KEY}\n"))?;
-    Ok(format!("--endpoint {endpoint} --access-key-file {access} --secret-key-file {secret}"))
 }
 
 const SERVICES: [&str; 4] = ["s3", "master", "volume", "filer"];

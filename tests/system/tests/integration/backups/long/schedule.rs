@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 
-use super::fixture::{Hospitals, TIMEOUT, small_fleet};
+use crate::backups::fixture::{Hospitals, TIMEOUT, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {

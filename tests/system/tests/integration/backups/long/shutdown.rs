@@ -7,9 +7,9 @@ use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use reeve_local::{Fleet, until};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
-use super::wal_faults::{Outage, switch_wal};
-use super::whole_server::{PATIENTS, ask, open_folder};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet, switch_wal};
+use crate::backups::long::wal_faults::Outage;
+use crate::backups::whole_server::{PATIENTS, ask, open_folder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_stops_at_once_after_a_switchover_archives_every_commit() -> Result<()> {

@@ -11,7 +11,7 @@ use reeve_domain::group::updates::bugs::can_share_standby_snapshot;
 use reeve_local::{Fleet, Postgres, until};
 use tokio::process::{Child, Command};
 
-use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
+use crate::backups::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_takes_the_backup_and_a_restore_survives_a_failover() -> Result<()> {

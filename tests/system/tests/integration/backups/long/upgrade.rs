@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use reeve_local::{Builder, Fleet, until};
 
-use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 
 const TARGET: &str = "eu-1";
 const UPGRADE: &str = "group upgrade vn-1 --to eu-1";

@@ -10,11 +10,13 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 use reeve_support::s3::{Options, Server};
 
-use super::disk_full::SmallDisk;
-use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
-use super::mounts::Unmounted;
-use super::point_in_time::restore;
-use super::whole_server::{PATIENTS, ask, open_folder};
+use crate::backups::fixture::{
+    Failpoints, GROUP, Hospitals, TIMEOUT, files_below, moment, s3_flags, small_fleet, switch_wal,
+};
+use crate::backups::long::disk_full::SmallDisk;
+use crate::backups::mounts::Unmounted;
+use crate::backups::point_in_time::restore;
+use crate::backups::whole_server::{PATIENTS, ask, open_folder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_can_be_restored_to_times_before_and_after_a_failover() -> Result<()> {
@@ -302,7 +304,7 @@ async fn an_old_pgbackrest_is_reported_and_a_newer_version_archives_wal_to_a_buc
     let server = Server::start(Options::default()).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     // Before 2.53, pgBackRest cannot verify a certificate for an IP address.
-    let flags = super::s3::flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
+    let flags = s3_flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     let ca = server.ca_file();
     let add = format!("backup store add s3://backups/vn --region vn {flags} --ca-file {}", ca.display());
     app.expect(&add, 1, &["pgBackRest 2.33 is too old", "--pitr-days 0"])?;
@@ -339,18 +341,6 @@ impl Outage {
 pub fn repository(fleet: &Fleet) -> Result<PathBuf> {
     let mut folders = fs::read_dir(fleet.backup_dir("vn").join("instances"))?;
     Ok(folders.next().context("no repository")??.path())
-}
-
-/// Writes to the tenant `hue`. Returns a time after the write, and the tenant's digest at that time.
-pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
-    app.admit("hue", 3).await?;
-    Ok((app.now().await?, app.digest("hue").await?))
-}
-
-/// Commits a transaction, switches to a new WAL segment, and returns the name of the finished segment.
-pub async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
-    app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()").await?;
-    app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)").await
 }
 
 async fn alert(app: &Hospitals<'_>, name: &str) -> Result<()> {

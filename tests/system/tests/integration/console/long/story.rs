@@ -6,7 +6,7 @@ use reeve_client::grpc::Api;
 use reeve_client::v1::{self, Role};
 use reeve_local::{Fleet, Node, console, until};
 
-use super::chromium;
+use crate::console::chromium;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ use reeve_local::console::Console;
 use reeve_local::{Fleet, until};
 use sqlx::{Connection, PgConnection};
 
-use super::person::{Person, expect_texts, find};
+use crate::console::person::{Person, expect_texts, find};
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,13 +1,9 @@
 //! Tests `reeve tenant adopt`, `seal` and `release` on databases that a team has created on a provider's server.
 
-mod dev;
-mod faults;
-mod histories;
+mod long;
 mod neighbours;
 mod publications;
 mod team;
-mod varieties;
-mod whole_tenant;
 
 use anyhow::{Result, ensure};
 

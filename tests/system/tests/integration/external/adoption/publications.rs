@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use reeve_local::provider::Provider;
 
-use super::team::{APP, Team};
+use crate::external::adoption::team::{APP, Team};
 use crate::external::life_cycle::write;
 use crate::external::{Channel, External, GROUP, OWN_GROUP, Options, PATIENT};
 

@@ -10,9 +10,9 @@ use reeve_local::{Fleet, free_ports, until};
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use super::life_cycle::write;
-use super::pool::{POOL_PASSWORD, start_pool};
-use super::{Channel, PATIENT, TIMEOUT};
+use crate::external::life_cycle::write;
+use crate::external::pool::{POOL_PASSWORD, start_pool};
+use crate::external::{Channel, PATIENT, TIMEOUT};
 
 const NEW: &str = "openssl req -x509 -newkey rsa:2048 -nodes";
 

@@ -15,10 +15,12 @@ use sqlx::{ConnectOptions, Row};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::life_cycle::{NO_CONNECT, at_port, expect_names, is_ended, is_refused, kept_login, write};
-use super::pool::{POOL_PASSWORD, start_pool};
-use super::{AGENT, Channel, GROUP, OWN_REGION, PATIENT, REGION, TIMEOUT};
 use crate::backups::fixture::Failpoints;
+use crate::external::life_cycle::{
+    NO_CONNECT, at_port, expect_names, is_ended, is_refused, kept_login, write,
+};
+use crate::external::pool::{POOL_PASSWORD, start_pool};
+use crate::external::{AGENT, Channel, GROUP, OWN_REGION, PATIENT, REGION, TIMEOUT};
 
 /// A TCP proxy that stands in for a DNS name. After `point_to`, new connections go to the new server, and open
 /// connections stay with the old one.

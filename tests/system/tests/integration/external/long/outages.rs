@@ -8,9 +8,9 @@ use reeve_client::v1::operation::State;
 use reeve_local::provider::ACCOUNT;
 use reeve_local::{Fleet, tenants, until};
 
-use super::life_cycle::{expect_names, write};
-use super::{AGENT, External, GROUP, Options, REGION, TIMEOUT};
 use crate::backups::fixture::Failpoints;
+use crate::external::life_cycle::{expect_names, write};
+use crate::external::{AGENT, External, GROUP, Options, REGION, TIMEOUT};
 
 impl External {
     async fn reported(&self, what: &str, holds: impl Fn(&ExternalServer) -> bool) -> Result<ExternalServer> {

@@ -10,7 +10,7 @@ use reeve_client::{Access, Selector};
 use reeve_local::{Fleet, until};
 
 use self::cluster::Patroni;
-use super::{AGENT, Channel, GROUP, PATIENT, REGION, SPARE, TIMEOUT};
+use crate::external::{AGENT, Channel, GROUP, PATIENT, REGION, SPARE, TIMEOUT};
 use crate::migrations::fixture::pool;
 
 /// A migration that sleeps, so that it is still running when the test replaces the primary.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::{Access, Selector};
 use reeve_local::until;
 
-use super::{External, Options, TIMEOUT};
+use crate::external::{External, Options, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_imported_from_a_copy_of_the_server_takes_over_the_domain() -> Result<()> {

@@ -5,9 +5,9 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::{Fleet, tenants, until};
 
-use super::life_cycle::{NO_CONNECT, expect_names, is_refused, kept_login, write};
-use super::{AGENT, External, GROUP, OWN_GROUP, Options, REGION, SPARE, TIMEOUT};
 use crate::backups::fixture::Failpoints;
+use crate::external::life_cycle::{NO_CONNECT, expect_names, is_refused, kept_login, write};
+use crate::external::{AGENT, External, GROUP, OWN_GROUP, Options, REGION, SPARE, TIMEOUT};
 
 async fn acts(fleet: &Fleet, agent: &str) -> Result<()> {
     until("the acting agent", TIMEOUT, async || {

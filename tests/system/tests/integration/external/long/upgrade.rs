@@ -8,8 +8,8 @@ use reeve_local::provider::{self, Provider};
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
-use super::life_cycle::{expect_names, write};
-use super::{AGENT, Channel, GROUP, PATIENT, REGION, TIMEOUT};
+use crate::external::life_cycle::{expect_names, write};
+use crate::external::{AGENT, Channel, GROUP, PATIENT, REGION, TIMEOUT};
 
 const WITHOUT_ADMIN_OPTION: &str =
     "SELECT count(*) FROM pg_auth_members WHERE member::regrole::text LIKE 'ctl_mark%' AND NOT admin_option";

@@ -1,9 +1,7 @@
 //! Tests change streams in replicated groups. A consumer that applies a stream's events must end up with the same rows
 //! as the database.
 
-mod failover_slots;
-mod faults;
-mod wal_level;
+mod long;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

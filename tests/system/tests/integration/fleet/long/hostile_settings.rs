@@ -5,8 +5,8 @@ use anyhow::{Result, ensure};
 use reeve_domain::group::config::protected::protection;
 use reeve_local::{Fleet, until};
 
-use super::cdc::Sink;
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT};
+use crate::fleet::cdc::Sink;
 
 /// A query that lists each session setting, together with the most disruptive value that the setting allows. A group
 /// can have at most 100 settings, so the query skips harmless ones, such as planner costs and VACUUM tuning.

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::backups::fixture::{GROUP, Hospitals, NAME, TIMEOUT, small_fleet};
 
-const RUNBOOK: &str = include_str!("../../../../../docs/runbooks/data-damaged.md");
+const RUNBOOK: &str =
+    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbooks/data-damaged.md"));
 const CHECK: &str = "reeve integrity check --group GROUP";
 const REINIT: &str = "reeve group reinit GROUP MEMBER --confirm MEMBER";
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
 
-use super::replication::as_service;
 use crate::backups::fixture::{Failpoints, GROUP, TIMEOUT};
+use crate::fleet::long::replication::as_service;
 use crate::migrations::fixture::{Channel, PATIENT};
 
 /// The member that is the primary when the URL is generated. The URL therefore lists this member first.

@@ -1,8 +1,7 @@
 //! `reeve rollout exec`, with psql scripts, Django and TypeORM as the migration tool.
 
-mod faults;
+mod long;
 mod scripts;
-mod tools;
 
 use std::process::{Child, Command, Output, Stdio};
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Channel, conda};
+use crate::migrations::fixture::{Channel, conda};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()> {

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use reeve_local::Fleet;
 use sqlx::{Executor, PgPool};
 
-use super::fixture::Channel;
+use crate::migrations::fixture::Channel;
 
 const WARD: &str = "CREATE TABLE ward (id int PRIMARY KEY, beds int, phone text); \
                     INSERT INTO ward (id) VALUES (1), (2); \

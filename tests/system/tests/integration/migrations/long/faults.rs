@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use reeve_local::{Fleet, until};
 
-use super::fixture::{Channel, PATIENT, TIMEOUT};
+use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const GROUP: &str = "vn-1";
 const TENANTS: [&str; 3] = ["a-vn", "b-vn", "c-vn"];

@@ -3,12 +3,30 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Channel, all_of};
+use crate::migrations::fixture::{Channel, all_of};
 
 const DUMPS: [(&str, &str); 3] = [
-    ("created", include_str!("../../../../../crates/schema/tests/dumps/15-create-clean-quoted.sql")),
-    ("sessions", include_str!("../../../../../crates/schema/tests/dumps/18-clean-session-authorization.sql")),
-    ("schemas", include_str!("../../../../../crates/schema/tests/dumps/18-clean-if-exists-schemas.sql")),
+    (
+        "created",
+        include_str!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../crates/schema/tests/dumps/15-create-clean-quoted.sql"
+        )),
+    ),
+    (
+        "sessions",
+        include_str!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../crates/schema/tests/dumps/18-clean-session-authorization.sql"
+        )),
+    ),
+    (
+        "schemas",
+        include_str!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../crates/schema/tests/dumps/18-clean-if-exists-schemas.sql"
+        )),
+    ),
 ];
 /// A dump with `--clean`, whose extension only a superuser can create or drop.
 const WITHOUT_COMMENTS: &str = "DROP TABLE IF EXISTS public.invoice;
@@ -17,7 +35,8 @@ const WITHOUT_COMMENTS: &str = "DROP TABLE IF EXISTS public.invoice;
     CREATE SCHEMA tools;
     CREATE EXTENSION IF NOT EXISTS moddatetime WITH SCHEMA tools;
     CREATE TABLE public.invoice (id bigint PRIMARY KEY, changed timestamp);";
-const REFERENCE: &str = include_str!("../../../../../docs/reference/privileges.md");
+const REFERENCE: &str =
+    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/privileges.md"));
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dumps_push_roles_are_explained_and_the_application_creates_partitions() -> Result<()> {

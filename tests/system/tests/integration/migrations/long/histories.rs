@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 use reeve_schema::{Layout, Setup, history};
 
-use super::fixture::Channel;
+use crate::migrations::fixture::Channel;
 
 const FIRST: &str = "CREATE TABLE ran (name text); INSERT INTO ran VALUES ('a');";
 const RAN: &str = "SELECT string_agg(name, ' ' ORDER BY name) FROM ran";

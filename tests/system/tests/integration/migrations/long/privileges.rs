@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::fixture::{Channel, all_of};
+use crate::migrations::fixture::{Channel, all_of};
 
 /// A query that lists the application's privileges on each table, by their initials. For example, `a=SI` means that
 /// the application has SELECT and INSERT on the table `a`.

@@ -1,9 +1,7 @@
 //! Tests of `reeve tenant import --follow`, which imports a database from a server that Reeve does not run.
 
-mod faults;
-mod many;
+mod long;
 pub(super) mod old_server;
-mod sources;
 mod writes;
 
 use std::process::Command;

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 
-use super::{
+use crate::backups::fixture::files_below;
+use crate::online::{
     Failpoints, Hospitals, SOURCE, TENANT, TIMEOUT, expect_group, expect_no_leftovers, start_move,
     two_groups, wait_ready, with_tenant,
 };
-use crate::backups::fixture::files_below;
 
 const ABANDONED: &str = "reeve_move_0123456789abcdef";
 /// Counts the database's slots and publications, and reads the replica identity of the table `keyless`.

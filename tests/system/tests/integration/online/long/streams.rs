@@ -12,10 +12,10 @@ use reeve_local::{Fleet, tenants, until};
 use sqlx::AssertSqlSafe;
 use tokio::task::JoinSet;
 
-use super::import::old_server::{DATABASE, OldServer, Running};
-use super::{SOURCE, TARGET, TIMEOUT, expect_group, operation, start_move, two_groups};
 use crate::external::{self, External};
 use crate::migrations::fixture::{Channel, pool};
+use crate::online::import::old_server::{DATABASE, OldServer, Running};
+use crate::online::{SOURCE, TARGET, TIMEOUT, expect_group, operation, start_move, two_groups};
 
 const OUTBOX: &str = "CREATE TABLE outbox (id bigint PRIMARY KEY);";
 

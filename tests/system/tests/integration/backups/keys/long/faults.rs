@@ -6,7 +6,7 @@ use std::process::Command;
 use reeve_local::Binaries;
 use reeve_support::key_services::{Kms, Vault, transit_calls};
 
-use super::*;
+use crate::backups::keys::*;
 use crate::fixtures::recovery::RecoveryFixture;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

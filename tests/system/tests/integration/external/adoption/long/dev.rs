@@ -3,8 +3,8 @@
 use anyhow::{Context, Result};
 use reeve_local::provider::Options;
 
-use super::team::{APP, Team};
 use crate::external::PATIENT;
+use crate::external::adoption::team::{APP, Team};
 use crate::external::dev::{User, expect, laptop};
 
 const ADOPT: &str = "reeve tenant adopt --databases 'shop_*' --strip-prefix shop_ --schema-version 1";

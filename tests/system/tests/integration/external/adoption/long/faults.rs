@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 use tokio::process::{Child, Command};
 
-use super::ADOPT_SHOPS;
-use super::team::{APP, Team};
+use crate::external::adoption::ADOPT_SHOPS;
+use crate::external::adoption::team::{APP, Team};
 use crate::external::life_cycle::expect_names;
 use crate::external::{AGENT, Channel, External, Options, PATIENT, TIMEOUT};
 

@@ -14,7 +14,7 @@ use sqlx::{ConnectOptions, Connection};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 
-use super::team::{APP, PASSWORD, Team};
+use crate::external::adoption::team::{APP, PASSWORD, Team};
 use crate::external::life_cycle::{NO_CONNECT, is_refused, write};
 use crate::external::{Channel, External, OWN_GROUP, Options, PATIENT};
 use crate::migrations::fixture::interop_libraries;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::team::Team;
+use crate::external::adoption::team::Team;
 use crate::external::life_cycle::write;
 use crate::external::{Channel, External, Options, PATIENT};
 use crate::migrations::fixture::all_of;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::consumer::Consumer;
 use reeve_local::until;
 
-use super::team::{APP, Team};
+use crate::external::adoption::team::{APP, Team};
 use crate::external::life_cycle::{NO_CONNECT, expect_names, is_ended, is_refused, kept_login, write};
 use crate::external::{Channel, External, Options, PATIENT, TIMEOUT};
 

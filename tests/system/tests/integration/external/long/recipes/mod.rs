@@ -12,9 +12,9 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, docs, until};
 
 use self::imitations::{CUSTOMER, Imitation, Server};
-use super::join::Running;
-use super::life_cycle::{expect_names, write};
-use super::{Channel, PATIENT, TIMEOUT};
+use crate::external::join::Running;
+use crate::external::life_cycle::{expect_names, write};
+use crate::external::{Channel, PATIENT, TIMEOUT};
 use crate::fixtures::admin::Admin;
 use crate::fixtures::reeve_program;
 

@@ -8,8 +8,8 @@ use anyhow::{Result, ensure};
 use reeve_local::consumer::Behaviour;
 use reeve_local::{Builder, Fleet, until};
 
-use super::{SLOTS, Streamed};
 use crate::backups::fixture::GROUP;
+use crate::fleet::cdc_failover::{SLOTS, Streamed};
 use crate::migrations::fixture::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,8 +8,8 @@ use reeve_client::v1::ListBackupsRequest;
 use reeve_local::consumer::Behaviour;
 use reeve_local::{Fleet, ProxyMode, until};
 
-use super::{OWN_SLOTS, SLOTS, Streamed};
 use crate::backups::fixture::{GROUP, small_fleet};
+use crate::fleet::cdc_failover::{OWN_SLOTS, SLOTS, Streamed};
 use crate::migrations::fixture::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,8 +4,8 @@
 use anyhow::{Result, ensure};
 use reeve_local::until;
 
-use super::Streamed;
 use crate::backups::fixture::{GROUP, small_fleet};
+use crate::fleet::cdc_failover::Streamed;
 use crate::migrations::fixture::TIMEOUT;
 
 const PENDING: &str = "SELECT count(*) FROM pg_settings WHERE pending_restart";

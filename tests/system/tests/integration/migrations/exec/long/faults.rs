@@ -4,8 +4,8 @@
 use anyhow::{Context, Result};
 use reeve_local::Fleet;
 
-use super::super::fixture::Channel;
-use super::{FIRST, check, slow_change};
+use crate::migrations::exec::{FIRST, check, slow_change};
+use crate::migrations::fixture::Channel;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_runner_pauses_the_rollout_and_restored_tenants_catch_up() -> Result<()> {

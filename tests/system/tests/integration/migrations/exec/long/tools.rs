@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 
-use super::super::fixture::{Channel, interop_libraries};
-use super::check;
+use crate::migrations::exec::check;
+use crate::migrations::fixture::{Channel, interop_libraries};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1;
 use reeve_local::{Fleet, until};
 
-use super::{BEFORE_HOLD, BEFORE_REPORT, wait_for};
+use crate::online::following::{BEFORE_HOLD, BEFORE_REPORT, wait_for};
 use crate::online::{
     Failpoints, Hospitals, SOURCE, TARGET, TENANT, TIMEOUT, expect_group, expect_no_leftovers, operation,
     start_move, two_groups, wait_ready, with_tenant,

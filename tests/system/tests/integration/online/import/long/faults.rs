@@ -8,10 +8,10 @@ use reeve_local::{tenants, until};
 use rustix::process::Signal;
 use sqlx::{Connection, PgConnection};
 
-use super::old_server::{DATABASE, OldServer, Running};
-use super::{CLOSED, LOGICAL, channel, import};
 use crate::backups::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
+use crate::online::import::old_server::{DATABASE, OldServer, Running};
+use crate::online::import::{CLOSED, LOGICAL, channel, import};
 use crate::online::{Failpoints, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

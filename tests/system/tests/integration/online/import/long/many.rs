@@ -5,10 +5,10 @@ use futures::future::try_join_all;
 use rustix::process::Signal;
 use sqlx::{Connection, PgConnection};
 
-use super::old_server::{ENCODED_PASSWORD, OldServer, Running, SCHEMA};
-use super::{LOGICAL, channel};
 use crate::backups::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
+use crate::online::import::old_server::{ENCODED_PASSWORD, OldServer, Running, SCHEMA};
+use crate::online::import::{LOGICAL, channel};
 
 const DATABASES: usize = 20;
 const ZONE: &str = "Asia/Tokyo";

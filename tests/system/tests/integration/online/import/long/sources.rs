@@ -9,11 +9,11 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::until;
 use reeve_pki::{Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
 
-use super::old_server::{DATABASE, ENCODED_PASSWORD, OldServer, PASSWORD, Running, succeed};
-use super::{LOGICAL, channel, import, no_write_is_lost};
 use crate::backups::fixture::small_fleet;
 use crate::migrations::fixture::{Channel, conda};
 use crate::online::TIMEOUT;
+use crate::online::import::old_server::{DATABASE, ENCODED_PASSWORD, OldServer, PASSWORD, Running, succeed};
+use crate::online::import::{LOGICAL, channel, import, no_write_is_lost};
 
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 
@@ -78,7 +78,9 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() ->
     Running::start(&mut import(&app, "returned", &url, ""))?.expect(0, &[]).await?;
     app.expect_sql("returned", "SELECT name FROM invoice", "away").await?;
     app.expect_versions("left=1 returned=1")?;
-    Box::pin(super::writes::an_import_notices_writes_to_its_source(&app, &old)).await.context("writes")?;
+    Box::pin(crate::online::import::writes::an_import_notices_writes_to_its_source(&app, &old))
+        .await
+        .context("writes")?;
     drop(app);
     fleet.shutdown().await
 }

@@ -1,0 +1,3 @@
+//! The parent module's tests that run only in the long tier.
+
+mod switchover;

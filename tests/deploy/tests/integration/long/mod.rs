@@ -1,0 +1,9 @@
+//! The parent module's tests that run only in the long tier.
+
+mod containers;
+mod kubernetes;
+mod monitoring;
+mod packages;
+mod recover;
+mod reverted;
+mod upgrade;

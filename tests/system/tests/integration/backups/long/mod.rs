@@ -1,0 +1,20 @@
+//! The parent module's tests that run only in the long tier.
+
+mod azure;
+mod base_backups;
+mod disk_full;
+mod kills;
+mod many_tables;
+mod pgbackrest;
+mod point_in_time;
+mod reach;
+mod reclaim;
+mod relocate;
+mod reverted;
+mod s3;
+mod schedule;
+mod shutdown;
+mod standby;
+mod stores;
+mod upgrade;
+mod wal_faults;

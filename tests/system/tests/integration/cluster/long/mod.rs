@@ -1,0 +1,5 @@
+//! The parent module's tests that run only in the long tier.
+
+mod ca;
+mod certificate_expiry;
+mod webhooks;

@@ -1,0 +1,7 @@
+//! The parent module's tests that run only in the long tier.
+
+mod dev;
+mod faults;
+mod histories;
+mod varieties;
+mod whole_tenant;

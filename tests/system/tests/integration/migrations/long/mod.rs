@@ -1,0 +1,9 @@
+//! The parent module's tests that run only in the long tier.
+
+mod atlas;
+mod errors;
+mod extensions;
+mod faults;
+mod folders;
+mod histories;
+mod privileges;

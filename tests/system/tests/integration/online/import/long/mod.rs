@@ -1,0 +1,5 @@
+//! The parent module's tests that run only in the long tier.
+
+mod faults;
+mod many;
+mod sources;

@@ -1,0 +1,4 @@
+//! The parent module's tests that run only in the long tier.
+
+mod slots;
+mod streams;

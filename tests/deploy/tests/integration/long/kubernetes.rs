@@ -2,7 +2,6 @@
 //! manifests.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,7 @@ use crate::fixture::containers::{Container, Containers};
 use crate::fixture::manifests::{build, of_kind};
 use crate::fixture::sandbox::{Network, bind};
 use crate::fixture::secrets_api::{self, Secrets};
-use crate::fixture::{list, replicated, repo, run, strings, text, three_voters, tool, wait};
+use crate::fixture::{list, replicated, run, strings, text, three_voters, tool, wait};
 
 const ADMIN: &str = "reeve-admin-0";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

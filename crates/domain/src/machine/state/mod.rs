@@ -2,6 +2,7 @@
 
 pub(super) mod packed;
 pub mod pieces;
+pub mod tenant_maps;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::digest::{self, Hash};
 use crate::group::replication::{Phase, Replication};
 use crate::group::{Group, Region, config};
 use crate::ids::{AlertId, FindingId, NodeId, OperationId, Revision, Stamp, TenantId, TokenId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::{self, Limits, Operation, Priority};
 use crate::machine::refusal::Refusal;
 use crate::machine::request::Requests;
@@ -284,7 +286,7 @@ pub const ENDED_MAX: usize = 1_000;
 pub struct Change {
     /// False if the command was a repeat or changed nothing. It then gets no revision and no audit record.
     pub happened: bool,
-    pub resource: String,
+    pub resource: AuditResource,
     pub tenant: Option<TenantId>,
     pub operation: Option<OperationId>,
     pub group: Option<Name>,
@@ -296,19 +298,24 @@ impl Change {
         Change::default()
     }
 
-    /// The resource with this name changed.
-    pub fn of(resource: String) -> Change {
+    /// A resource changed.
+    pub fn of(resource: AuditResource) -> Change {
         Change { happened: true, resource, ..Change::default() }
     }
 
     /// A tenant changed.
     pub fn tenant(id: &TenantId) -> Change {
-        Change { tenant: Some(id.clone()), ..Change::of(["tenant/", id.as_str()].concat()) }
+        Change { tenant: Some(id.clone()), ..Change::of(AuditResource::Tenant(id.clone())) }
     }
 
     /// A group changed.
     pub fn group(name: &Name) -> Change {
-        Change { group: Some(name.clone()), ..Change::of(format!("group/{name}")) }
+        Change { group: Some(name.clone()), ..Change::of(AuditResource::Group(name.clone())) }
+    }
+
+    /// A principal changed.
+    pub fn principal(id: &str) -> Change {
+        Change::of(AuditResource::Principal(id.to_owned()))
     }
 
     /// Records that this operation changed too.
@@ -495,16 +502,7 @@ impl State {
             placed.remove(id);
             self.placed.insert(tenant.placement.group.clone(), placed);
         }
-        self.holders.remove(id);
-        self.readers.forget(id);
-        self.tenant_limits.remove(id);
-        let logins = std::mem::take(&mut self.logins).into_iter();
-        self.logins = logins.filter(|(_, login)| login.tenant != *id).collect();
-        self.locales.remove(id);
-        self.adoptions.remove(id);
-        self.masks.copies.remove(id);
-        self.database_settings.remove(id);
-        self.migrations.remove_tenant(id);
+        self.tenant_maps_mut().remove(id);
         crate::schema::migration::new_versions::release(self, &tenant.schema.channel);
         crate::tenant::maintenance::remove_tenant(self, at, id);
         self.tombstones.insert(id.clone(), at);

@@ -33,8 +33,6 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The prefix of a store's or a policy's resource name in audit records.
-pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 /// The code with which an agent reports a missing or changed object.
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
@@ -249,7 +247,7 @@ impl Failure {
     fn of(operation: &Operation, at: Stamp) -> Option<Failure> {
         let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
         (operation.status == OperationStatus::Undone && !was_stopped)
-            .then(|| Failure { at, error: operation::clip(&operation.detail) })
+            .then(|| Failure { at, error: operation::clip_line(&operation.detail) })
     }
 }
 

@@ -6,6 +6,7 @@
 //!                      ├─► session    the selected context, its identity and its connection
 //!                      ├─► connect    logins for a tenant's database
 //!                      ├─► transfer   sends a dump to an agent, or receives one
+//!                      ├─► driver     runs one job for each of many tenants
 //!                      ├─► wait       follows an operation until it ends
 //!                      └─► output     tables, JSON, YAML and shell variables
 //! ```
@@ -26,6 +27,7 @@ pub mod app;
 mod args;
 pub mod commands;
 mod connect;
+mod driver;
 mod help;
 pub mod output;
 pub mod program;

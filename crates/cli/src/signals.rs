@@ -17,6 +17,11 @@ impl Signals {
         caught.collect::<Result<_, _>>().map(Signals).map_err(not_installed)
     }
 
+    /// Catches only Ctrl-C, so SIGTERM still terminates the process.
+    pub(crate) fn catch_ctrl_c() -> Result<Signals, Failure> {
+        signal(SignalKind::interrupt()).map(|caught| Signals(vec![caught])).map_err(not_installed)
+    }
+
     pub(crate) async fn next(&mut self) -> Failure {
         select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
         Failure::new(Exit::Interrupted, "interrupted", "")

@@ -9,7 +9,6 @@ mod results;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
 use reeve_convert::time;
 use reeve_domain::consequence::some_names;
@@ -17,6 +16,7 @@ use reeve_domain::consequence::some_names;
 use self::execute::Rows;
 use self::results::Results;
 use crate::connect::personal;
+use crate::driver::Driver;
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
 use crate::session::Session;
@@ -106,10 +106,10 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     let known =
         crate::commands::schema::words_of(session, channels.map(|schema| &*schema.channel).collect()).await;
     let declared = declared::text(&args.statement, &known);
-    let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant, &declared));
-    let mut outcomes = outcomes.buffered(args.jobs.into()).zip(stream::iter(&tenants));
+    let jobs = tenants.iter().map(|tenant| query(&args, session, tenant, &declared));
+    let outcomes = Driver::new(args.jobs.into()).collect(jobs).await?;
     let mut secured: Vec<String> = Vec::new();
-    while let Some((outcome, tenant)) = outcomes.next().await {
+    for (outcome, tenant) in outcomes.into_iter().zip(&tenants) {
         if outcome.as_ref().is_ok_and(|rows| rows.has_row_security) {
             secured.push(tenant.slug.clone());
         }

@@ -1,37 +1,29 @@
 //! Runs a plan's moves one at a time, and records what happened to each.
 
-use futures::FutureExt;
 use reeve_client::v1::{self, operation::State};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::view::{Move, Outcome};
 use crate::args::moving::{MoveArgs, SwitchMode};
 use crate::commands::tenant;
+use crate::driver::{Driver, Event};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
+use crate::signals::Signals;
 use crate::wait::{self, ExpectedOutcome};
 
 /// Runs the moves in order. If a move is refused or undone, the next move still runs. If a move is stuck or may still
 /// be running, the remaining moves are not started.
 pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session) -> Result<(), Failure> {
-    let mut interrupts = signal(SignalKind::interrupt())
-        .map_err(|error| Failure::error("cannot listen for Ctrl-C", error.to_string()))?;
-    let (total, mut failure) = (moves.len(), None);
-    for (index, step) in moves.iter_mut().enumerate() {
-        tokio::task::yield_now().await;
-        if interrupts.recv().now_or_never().is_some() {
-            failure = Some(Failure::new(Exit::Interrupted, "interrupted", ""));
-            break;
-        }
-        session.say(&format!(
-            "{} of {total}: {} from {} to {}",
-            index + 1,
-            step.slug,
-            step.from_group,
-            step.to_group
-        ));
-        let Err(failed) = move_one(step, options, session).await else {
-            continue;
+    let (total, mut first_failure) = (moves.len(), None);
+    let jobs = moves.iter_mut().enumerate().map(|(index, step)| async move {
+        let Move { slug, from_group, to_group, .. } = &*step;
+        session.say(&format!("{} of {total}: {slug} from {from_group} to {to_group}", index + 1));
+        let result = move_one(step, options, session).await;
+        (step, result)
+    });
+    let run = Driver::new(1).drain_on(Signals::catch_ctrl_c()?).run(jobs, |event, _| {
+        let Event::Ended(_, (step, Err(failed))) = event else {
+            return Ok(());
         };
         step.error = match failed.why.as_str() {
             "" => failed.what.clone(),
@@ -39,12 +31,13 @@ pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session
         };
         let failed = failed.doing(step.slug.clone());
         if !matches!(step.outcome, Outcome::Refused | Outcome::Undone) {
-            failure = Some(failed);
-            break;
+            return Err(failed);
         }
         session.say(&format!(" {}", step.error));
-        failure.get_or_insert(failed);
-    }
+        first_failure.get_or_insert(failed);
+        Ok(())
+    });
+    let failure = run.await.err().or(first_failure);
     let moved = moves.iter().filter(|step| step.outcome == Outcome::Moved).count();
     failure.map_or(Ok(()), |failure| Err(failure.doing(format!("{moved} of {total} tenants were moved"))))
 }

@@ -1,18 +1,18 @@
 //! Sends the requests of many rows, a few at a time, and waits for their operations behind one progress display.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
 use reeve_client::v1;
 use tokio::sync::watch;
 
 use super::report::{Outcome, Row, Words};
+use crate::driver::{Driver, Event, Progress};
 use crate::failure::{Exit, Failure};
 use crate::output::meter::{Meter, StepProgress};
 use crate::output::step_label;
 use crate::session::Session;
+use crate::signals::Signals;
 use crate::wait::{self, ExpectedOutcome};
 
 /// Equals the default limit on concurrent operations per server.
@@ -21,7 +21,6 @@ const AT_ONCE: usize = 8;
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 2, nanos: 0 };
 /// The timeout of that call. It leaves the client time to switch nodes, and the registry time to elect a leader.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
-const REDRAW: Duration = Duration::from_millis(250);
 
 /// What to ask of the registry. The request's id and `validate_only` are filled when it is sent.
 #[derive(Debug)]
@@ -52,37 +51,25 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let is_ready = |row: &&mut Row| row.result == Outcome::Ready && row.request.is_some();
     let ready: Vec<&mut Row> = rows.iter_mut().filter(is_ready).collect();
-    let total = ready.len();
-    let batch =
-        Batch { session, dry_run, is_single: total == 1, running: watch::Sender::new(BTreeMap::new()) };
-    let runs: Vec<_> = ready.into_iter().enumerate().map(|(at, row)| batch.one(at, row)).collect();
-    let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
-    let (mut meter, mut ended) = (Meter::default(), 0);
-    let mut interrupt = pin!(tokio::signal::ctrl_c());
-    let again = "run the same command again; it does only the remaining work";
-    loop {
-        tokio::select! {
-            next = runs.next() => {
-                let Some(next) = next else {
-                    return Ok(());
-                };
-                let row = next.map_err(|failure| failure.fix(again))?;
-                ended += 1;
-                if !dry_run && !session.is_watched() {
-                    let not = if row.result == Outcome::Done { "" } else { "not " };
-                    session.say(&format!("[{ended}/{total}] {} {not}{}", row.name(), words.done));
-                }
-            }
-            () = tokio::time::sleep(REDRAW) => {}
-            _ = &mut interrupt => {
-                let why = "operations that have started continue";
-                return Err(Failure::new(Exit::Interrupted, "interrupted", why).fix(again));
+    let is_single = ready.len() == 1;
+    let batch = Batch { session, dry_run, is_single, running: watch::Sender::new(BTreeMap::new()) };
+    let jobs = ready.into_iter().enumerate().map(|(at, row)| batch.one(at, row));
+    let mut meter = Meter::default();
+    let run = Driver::new(AT_ONCE).abandon_on(Signals::catch_ctrl_c()?).run(jobs, |event, progress| {
+        if let Event::Ended(_, result) = event {
+            let row = result?;
+            if !dry_run && !session.is_watched() {
+                let not = if row.result == Outcome::Done { "" } else { "not " };
+                session.say(&format!("{progress} {} {not}{}", row.name(), words.done));
             }
         }
         // Rows start in order, so the first one that is still running has waited the longest.
         let oldest = batch.running.borrow().values().next().map(|doing| format!("; {doing}"));
+        let Progress { ended, total } = progress;
         meter.show_text(session, format!("{ended} of {total} ended{}", oldest.unwrap_or_default()));
-    }
+        Ok(())
+    });
+    run.await.map_err(|failure| failure.fix("run the same command again; it does only the remaining work"))
 }
 
 impl Batch<'_> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use reeve_client::v1::{self, ErrorReason};
 
@@ -10,8 +9,10 @@ use super::plan::{AT_ONCE, Action, Step, is_about_row, row_message};
 use super::report::{Outcome, Report};
 use crate::commands::tenant;
 use crate::commands::tenant::set::edit::Edit;
+use crate::driver::{Driver, Event};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
+use crate::signals::Signals;
 use crate::wait::{self, ExpectedOutcome};
 
 const AGAIN: &str = "run the same command again; it does only the remaining work";
@@ -29,18 +30,15 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
     let pending: Vec<_> = pending.filter(|(_, step)| !matches!(step.action, Action::Unchanged)).collect();
     let bar = bar(session, pending.len());
     let mut first_failure = None;
-    let work = async {
-        for step in steps.iter().filter(|step| !step.hands_over.is_empty()) {
-            let give_up = |tenant: &v1::Tenant| {
-                let mut edit = Edit::of(tenant);
-                edit.wanted.claims.retain(|claim| !step.hands_over.contains(claim));
-                edit
+    let mut signals = Signals::catch_ctrl_c()?;
+    let mut ended = signals.or(release_claims(session, steps)).await;
+    if ended.is_ok() {
+        let jobs = pending.iter().map(|(_, step)| one(session, step));
+        let run = Driver::new(AT_ONCE).abandon_on(signals).run(jobs, |event, progress| {
+            let Event::Ended(job, result) = event else {
+                return Ok(());
             };
-            update(session, &step.entry.slug, give_up).await?;
-        }
-        let runs = pending.iter().map(async |(at, step)| (*at, *step, one(session, step).await));
-        let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
-        while let Some((at, step, result)) = runs.next().await {
+            let (at, step) = pending[job];
             let outcome = match result {
                 Ok(()) => Outcome::Done,
                 Err(failure) if !is_about_row(&failure) => return Err(failure),
@@ -54,17 +52,12 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
             bar.inc(1);
             bar.set_message(format!("{} {label}", step.entry.slug));
             if !session.is_watched() {
-                session.say(&format!("[{}/{}] {}", bar.position(), pending.len(), bar.message()));
+                session.say(&format!("{progress} {}", bar.message()));
             }
-        }
-        Ok(())
-    };
-    let ended: Result<(), Failure> = tokio::select! {
-        ended = work => ended,
-        _ = tokio::signal::ctrl_c() => {
-            Err(Failure::new(Exit::Interrupted, "interrupted", "operations that have started continue"))
-        }
-    };
+            Ok(())
+        });
+        ended = run.await;
+    }
     bar.finish_and_clear();
     session.print(&report)?;
     ended.map_err(|failure| failure.doing("the file was applied only in part").fix(AGAIN))?;
@@ -75,6 +68,19 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
             Err(Failure::new(exit, what, first).fix(format!("remove the cause, then {AGAIN}")))
         }
     }
+}
+
+/// Removes the claims that pass to another tenant from their current owners.
+async fn release_claims(session: &Session, steps: &[Step]) -> Result<(), Failure> {
+    for step in steps.iter().filter(|step| !step.hands_over.is_empty()) {
+        let give_up = |tenant: &v1::Tenant| {
+            let mut edit = Edit::of(tenant);
+            edit.wanted.claims.retain(|claim| !step.hands_over.contains(claim));
+            edit
+        };
+        update(session, &step.entry.slug, give_up).await?;
+    }
+    Ok(())
 }
 
 fn bar(session: &Session, tenants: usize) -> ProgressBar {

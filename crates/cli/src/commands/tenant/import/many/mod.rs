@@ -6,10 +6,7 @@
 mod report;
 
 use std::cell::Cell;
-use std::pin::pin;
-use std::time::Duration;
 
-use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::State};
 use reeve_import::follow::{self, Address, Database, with_database};
 
@@ -17,13 +14,13 @@ use self::report::{Outcome, Report};
 use super::origin::{SOURCE_ID, has_label};
 use super::{Import, recover};
 use crate::commands::tenant::databases::Chosen;
+use crate::driver::{Driver, Event};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::signals::Signals;
 
 /// A rehearsal's slug ends with this, so that the real import finds its slug free.
 const REHEARSAL_SUFFIX: &str = "-test";
-const REDRAW_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     if !import.from.contains("://") {
@@ -44,25 +41,22 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
     }
 
     let (mut report, parts) = Report::start(&chosen, import.create.trial.dry_run, session);
-    let (mut signals, is_stopped) = (Signals::catch()?, Cell::new(false));
-    let (import, on_server, is_stopped) = (&import, &on_server, &is_stopped);
-    let jobs = stream::iter(chosen.iter().zip(parts).enumerate()).map(|(at, (one, part))| async move {
+    let (import, on_server, is_stopped) = (&import, &on_server, &Cell::new(false));
+    let jobs = chosen.iter().zip(parts).map(|(one, part)| async move {
         let session = session.for_part(part);
-        (at, Box::pin(job(import, one, on_server, is_stopped, &session)).await)
+        Box::pin(job(import, one, on_server, is_stopped, &session)).await
     });
-    let mut jobs = pin!(jobs.buffer_unordered(import.jobs.into()));
-    let mut redraw = tokio::time::interval(REDRAW_EVERY);
-    loop {
-        tokio::select! {
-            biased;
-            // The running imports get the signal too, and undo themselves.
-            _ = signals.next() => is_stopped.set(true),
-            ended = jobs.next() => match ended {
-                Some((at, result)) => report.end(at, result, session),
-                None => break,
-            },
-            _ = redraw.tick() => report.draw(session),
+    // The running imports get the signal too, and undo themselves.
+    let run = Driver::new(import.jobs.into()).drain_on(Signals::catch()?).run(jobs, |event, _| {
+        match event {
+            Event::Ended(at, result) => report.end(at, result, session),
+            Event::Interrupted => is_stopped.set(true),
+            Event::Redraw => report.draw(session),
         }
+        Ok(())
+    });
+    if run.await.is_err() {
+        report.end_waiting(session);
     }
     report.finish(is_stopped.get(), session)
 }
@@ -74,9 +68,6 @@ async fn job(
     is_stopped: &Cell<bool>,
     session: &Session,
 ) -> Result<Outcome, Failure> {
-    if is_stopped.get() {
-        return Ok(Outcome::NotStarted);
-    }
     session.phase("checking");
     let from = with_database(&all.from, &one.database);
     let (label, origin) = (all.label(), Address::parse(&from)?.origin());

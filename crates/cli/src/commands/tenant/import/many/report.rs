@@ -122,6 +122,15 @@ impl Report {
         self.display.suspend(|| session.say(&row.line()));
     }
 
+    /// Records that the imports which have not ended will not start.
+    pub(super) fn end_waiting(&mut self, session: &Session) {
+        for at in 0..self.imports.len() {
+            if self.imports[at].phase.is_some() {
+                self.end(at, Ok(Outcome::NotStarted), session);
+            }
+        }
+    }
+
     /// Prints the final table, and fails unless every database is done.
     pub(super) fn finish(self, is_stopped: bool, session: &Session) -> Result<(), Failure> {
         self.display.finish_and_clear();

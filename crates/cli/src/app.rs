@@ -200,7 +200,7 @@ pub fn command() -> Command {
         false => noun,
     });
     let command = crate::verbs::add_aliases(command, "");
-    crate::help::grouped(crate::args::flags::forgiving(command))
+    crate::help::with_first_page(crate::args::flags::forgiving(command))
 }
 
 /// Adds `--nodes` to a noun. Also restores the noun's description, which `augment_args` overwrites.
@@ -211,7 +211,8 @@ fn with_nodes(noun: Command) -> Command {
 
 /// Parses the arguments, runs the command and prints its error, if any.
 pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let parsed = crate::args::guesses::parse(command(), arguments.into_iter().collect());
+    let (root, words) = crate::help::expand_all(command(), arguments.into_iter().collect());
+    let parsed = crate::args::guesses::parse(root, words);
     let (cli, matches) = match parsed.and_then(|matches| Ok((read(&matches)?, matches))) {
         Ok(parsed) => parsed,
         Err(parse_error) => {
@@ -370,24 +371,6 @@ mod tests {
             }
         });
         command().debug_assert();
-    }
-
-    #[test]
-    fn the_help_names_every_noun_and_every_exit_code() {
-        let help = command().render_long_help().to_string();
-        for noun in command().get_subcommands() {
-            assert!(help.contains(&format!(" {}  ", noun.get_name())), "{}: {help}", noun.get_name());
-        }
-        for code in [
-            "0 ok",
-            "7 waiting timed out",
-            "8 operation failed",
-            "9 operation is stuck",
-            "10 a check failed",
-            "130 interrupted",
-        ] {
-            assert!(help.contains(code), "{code}: {help}");
-        }
     }
 
     #[test]

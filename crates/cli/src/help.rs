@@ -1,12 +1,26 @@
-//! The top-level help page, which lists all commands grouped by task.
+//! The top-level help pages. The first shows the commands of daily work, and `reeve help --all` shows every command.
 
+use std::ffi::OsString;
 use std::fmt::Write;
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
-/// A command's name and its summary share a column of this width. A line has two columns.
-const COLUMN_WIDTH: usize = 49;
+/// The first page: the commands that a small team uses, by task. It must fit on a screen of 24 lines and 80 columns.
+const DAILY: &[(&str, &[&str])] = &[
+    ("Set up a fleet", &["dev", "setup", "host", "recover"]),
+    ("Manage tenants and their data", &["tenant", "op", "schema", "rollout", "backup", "restore"]),
+    ("Connect to databases", &["psql", "url", "query", "pool"]),
+    ("Find and fix problems", &["status", "console", "alert", "top", "explain", "doctor"]),
+];
+
+const MORE: &str = "`reeve help COMMAND` explains a command, with examples.
+`reeve help --all` lists all commands, the global options and the exit codes.";
+
+/// The width of a command's summary. A line has two commands.
+const SUMMARY_WIDTH: usize = 31;
+/// The width of a command's name, on the first page and on the full page.
+const DAILY_NAME_WIDTH: usize = 9;
 const NAME_WIDTH: usize = 18;
 
 /// Each task with its commands. Each command has a summary here that is short enough for the column. The full
@@ -106,29 +120,38 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-/// Replaces the help page of `root` with the grouped page. Man pages, shell completion and the command reference are
+/// Replaces the help page of `root` with the first page. Man pages, shell completion and the command reference are
 /// not affected, because they are generated from the commands and options of `root`.
-pub fn grouped(root: Command) -> Command {
-    let page = page(&root);
-    root.override_help(page)
+pub fn with_first_page(root: Command) -> Command {
+    let mut page = head(&root);
+    for (task, names) in DAILY {
+        let all = || TASKS.iter().flat_map(|(_, commands)| commands.iter().copied());
+        let commands: Vec<_> =
+            names.iter().filter_map(|name| all().find(|(known, _)| known == name)).collect();
+        page += &section(&root, task, &commands, DAILY_NAME_WIDTH);
+    }
+    root.override_help(format!("{page}\n{MORE}\n"))
 }
 
-fn page(root: &Command) -> StyledStr {
-    let styles = root.get_styles();
-    let (heading, literal) = (styles.get_header(), styles.get_literal());
-    let about = root.get_about().cloned().unwrap_or_default();
-    let mut page = format!("{about}\n\n{heading}Usage:{heading:#} reeve [OPTIONS] <COMMAND>\n");
-    // Writing to a String cannot fail.
-    for (task, commands) in TASKS {
-        let _ = writeln!(page, "\n{heading}{task}:{heading:#}");
-        for pair in commands.chunks(2) {
-            let mut line = String::from("  ");
-            for (name, summary) in pair {
-                let width = COLUMN_WIDTH - NAME_WIDTH;
-                let _ = write!(line, "{literal}{name:NAME_WIDTH$}{literal:#}{summary:width$}");
-            }
-            let _ = writeln!(page, "{}", line.trim_end());
+/// If `words` ask for the full page, returns a command and words with which clap prints that page. Otherwise returns
+/// both unchanged. clap's own `help` command cannot take a flag.
+pub fn expand_all(root: Command, mut words: Vec<OsString>) -> (Command, Vec<OsString>) {
+    let is_any = |word: &OsString, known: &[&str]| known.iter().any(|known| word == *known);
+    match &words[..] {
+        [_, help, all] if is_any(help, &["help", "--help", "-h"]) && is_any(all, &["--all", "-a"]) => {
+            words.truncate(2);
+            let page = full_page(&root);
+            (root.override_help(page), words)
         }
+        _ => (root, words),
+    }
+}
+
+fn full_page(root: &Command) -> StyledStr {
+    let heading = root.get_styles().get_header();
+    let mut page = head(root);
+    for (task, commands) in TASKS {
+        page += &section(root, task, commands, NAME_WIDTH);
     }
     let options: Vec<&str> = root.get_arguments().filter_map(Arg::get_long).collect();
     let _ = writeln!(
@@ -142,10 +165,41 @@ fn page(root: &Command) -> StyledStr {
     page.into()
 }
 
+fn head(root: &Command) -> String {
+    let (heading, about) = (root.get_styles().get_header(), root.get_about().cloned().unwrap_or_default());
+    format!("{about}\n\n{heading}Usage:{heading:#} reeve [OPTIONS] <COMMAND>\n")
+}
+
+fn section(root: &Command, task: &str, commands: &[(&str, &str)], name_width: usize) -> String {
+    let styles = root.get_styles();
+    let (heading, literal) = (styles.get_header(), styles.get_literal());
+    let mut text = format!("\n{heading}{task}:{heading:#}\n");
+    // Writing to a String cannot fail.
+    for pair in commands.chunks(2) {
+        let mut line = String::from("  ");
+        for (name, summary) in pair {
+            let _ = write!(line, "{literal}{name:name_width$}{literal:#}{summary:SUMMARY_WIDTH$}");
+        }
+        let _ = writeln!(text, "{}", line.trim_end());
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::app::command;
+
+    /// What clap prints instead of running these words.
+    fn shown(words: &str) -> String {
+        let (root, words) = expand_all(command(), words.split(' ').map(OsString::from).collect());
+        root.try_get_matches_from(words).unwrap_err().to_string()
+    }
+
+    fn assert_fits(page: &str, lines: usize, columns: usize) {
+        assert!(page.lines().count() <= lines, "{} lines", page.lines().count());
+        assert!(page.lines().all(|line| line.len() <= columns), "{page}");
+    }
 
     #[test]
     fn every_command_is_in_exactly_one_group() {
@@ -159,16 +213,49 @@ mod tests {
     }
 
     #[test]
-    fn the_page_fits_62_lines_of_100_columns() {
+    fn the_first_page_fits_one_screen_and_leads_to_the_rest() {
         for words in ["reeve --help", "reeve -h", "reeve help", "reeve"] {
-            let page = command().try_get_matches_from(words.split(' ')).unwrap_err().to_string();
-            assert!(page.contains("Find and fix problems:\n  status "), "{words}: {page}");
-            assert!(page.contains("--context") && page.contains("--nodes"), "{page}");
-            assert!(page.lines().count() <= 62, "{} lines", page.lines().count());
-            assert!(page.lines().all(|line| line.len() <= 100), "{page}");
+            let page = shown(words);
+            assert_fits(&page, 24, 80);
+            for name in DAILY.iter().flat_map(|(_, names)| names.iter()) {
+                assert!(page.contains(&format!("  {name}  ")), "{words} lacks {name}: {page}");
+            }
+            assert!(page.contains("`reeve help --all`") && !page.contains("rebalance"), "{words}: {page}");
+        }
+    }
+
+    #[test]
+    fn the_full_page_has_every_command_and_the_options_and_exit_codes() {
+        for words in ["reeve help --all", "reeve help -a", "reeve --help --all"] {
+            let page = shown(words);
+            assert_fits(&page, 62, 100);
+            for noun in command().get_subcommands() {
+                assert!(page.contains(&format!(" {}  ", noun.get_name())), "{}: {page}", noun.get_name());
+            }
+            for text in [
+                "--context",
+                "--nodes",
+                "0 ok",
+                "7 waiting timed out",
+                "8 operation failed",
+                "9 operation is stuck",
+                "10 a check failed",
+                "130 interrupted",
+            ] {
+                assert!(page.contains(text), "{text}: {page}");
+            }
         }
         for (name, summary) in TASKS.iter().flat_map(|(_, all)| all.iter()) {
-            assert!(name.len() < NAME_WIDTH && summary.len() < COLUMN_WIDTH - NAME_WIDTH, "{name}");
+            assert!(name.len() < NAME_WIDTH && summary.len() < SUMMARY_WIDTH, "{name}");
         }
+    }
+
+    #[test]
+    fn a_command_outside_the_first_page_has_its_own_help_and_is_suggested() {
+        for words in ["reeve help rebalance", "reeve rebalance --help"] {
+            assert!(shown(words).contains("Usage: reeve rebalance"), "{words}");
+        }
+        assert!(shown("reeve rebalanse").contains("'rebalance'"));
+        assert!(command().get_subcommands().all(|noun| !noun.is_hide_set()));
     }
 }

@@ -49,6 +49,10 @@ fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<St
         for found in pattern.captures_iter(code) {
             let line = &found[1];
             let words = shlex::split(line).with_context(|| format!("cannot split `{line}`"))?;
+            // The program handles this command before clap parses it.
+            if words == ["reeve", "help", "--all"] {
+                continue;
+            }
             let Err(error) = cli.try_get_matches_from_mut(words) else {
                 continue;
             };

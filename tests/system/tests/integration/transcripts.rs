@@ -217,7 +217,7 @@ fn the_transcripts_cover_all_commands_and_formats_and_include_errors() -> Result
         ensure!(failed, "{} has no error", file.display());
         all.push_str(&text);
     }
-    let help = Command::new(reeve_program()).arg("--help").output()?;
+    let help = Command::new(reeve_program()).args(["help", "--all"]).output()?;
     let help = String::from_utf8(help.stdout)?;
     let (tasks, _) = help.split_once("\nOptions").context("no options")?;
     let columns = Regex::new(r"  ([a-z-]+)  +[A-Z]")?;

@@ -11,14 +11,12 @@ mod redacted;
 pub mod review;
 mod rpc;
 pub mod server_ca;
-mod step_label;
 mod unary;
 pub mod values;
 
 pub use canonical::CanonicalRequest;
 pub use phases::{Phase, phases};
 pub use rpc::{Rpc, Signature};
-pub use step_label::step_label;
 
 /// The public API, one file per service.
 #[allow(clippy::all, missing_docs, reason = "generated")]

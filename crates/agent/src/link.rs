@@ -17,6 +17,7 @@ use reeve_convert::time::length;
 use reeve_domain::TenantId;
 use reeve_domain::backoff::Backoff;
 use reeve_domain::backup::store;
+use reeve_domain::machine::operation::declaration::{RunsOn, Timeout};
 use reeve_host::encryption::Detector;
 use reeve_host::liveness::Liveness;
 use reeve_host::reconfigure::task::Tuner;
@@ -39,7 +40,7 @@ use crate::executor::{self, StepExecutor};
 use crate::identity::hostnames::CertificateHostnames;
 use crate::records::RecordWriter;
 use crate::software::SoftwareReport;
-use crate::steps::kind::{RunsOn, StepKind, Timeout};
+use crate::steps::kind::StepKind;
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The agent switches nodes after receiving nothing for this long.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use reeve_domain::TenantId;
+use reeve_domain::machine::operation::declaration::Lock;
 use reeve_proto::v1::StepKey;
 
 use super::StepExecutor;
-use crate::steps::kind::Lock;
 use crate::steps::tenant_lock::{ReadOnlyGuard, StepEndGuard, TenantLock};
 
 impl StepExecutor {

@@ -27,6 +27,7 @@ use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
 use reeve_database::tenant::TenantSpec;
 use reeve_domain::TenantId;
+use reeve_domain::machine::operation::declaration::RunsOn;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepOrder, StepReport};
@@ -48,7 +49,7 @@ use crate::channels::pushed::PushedChannels;
 use crate::credentials::{CredentialSource, Login};
 use crate::hosting::Hosting;
 use crate::panics;
-use crate::steps::kind::{RunsOn, StepKind};
+use crate::steps::kind::StepKind;
 use crate::steps::tenant_lock::TenantLock;
 use crate::steps::{Context, backup};
 

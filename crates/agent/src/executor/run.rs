@@ -10,6 +10,7 @@ use reeve_database::tenant::TenantSpec;
 use reeve_database::{Error, marks, mutant};
 use reeve_domain::TenantId;
 use reeve_domain::machine::operation::Goal;
+use reeve_domain::machine::operation::declaration::{Lock, Timeout};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::members::standbys;
 use reeve_host::outcome::Outcome;
@@ -21,7 +22,7 @@ use tracing::warn;
 use super::StepExecutor;
 use super::order::{TIMEOUT_DEFAULT, adopted_name, limit_of, spec, wait_until_due};
 use super::outcome::StepFailure;
-use crate::steps::kind::{Lock, StepKind, Timeout};
+use crate::steps::kind::StepKind;
 use crate::steps::tenant_lock::StepEndGuard;
 use crate::steps::{self, Context};
 
@@ -52,7 +53,7 @@ impl StepExecutor {
         let Ok(permit) = self.permits.acquire().await else {
             return Err(StepFailure::retry("STOPPING", "the agent is stopping"));
         };
-        let _permit = (!kind.may_run_for_days()).then_some(permit);
+        let _permit = (!kind.spec().may_run_for_days).then_some(permit);
         let (limit, progress) = (limit_of(order), self.progress.of(key));
         failpoint::at(kind.name(), undo, Failpoint::Before).await;
         if key.step == 0 && key.attempt == 1 {
@@ -143,7 +144,7 @@ impl StepExecutor {
         if !undo {
             self.hosting.check_supported(kind.goal(), tenant)?;
         }
-        let login = match steps::needs(kind.goal(), undo, tenant) {
+        let login = match kind.login(undo, tenant) {
             Some(wanted) => {
                 let fetched = self.credentials.fetch(&tenant.id, wanted).await;
                 Some(fetched.map_err(|e| StepFailure::retry("CREDENTIAL", e))?)

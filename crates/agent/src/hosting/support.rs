@@ -6,20 +6,19 @@ use reeve_database::tenant::TenantSpec;
 use reeve_domain::audit::store::reports;
 use reeve_domain::group::{integrity, replication};
 use reeve_domain::machine::operation::Goal;
+use reeve_domain::machine::operation::declaration::Server;
 
 use super::Hosting;
 
-/// The steps that restore a whole server from its WAL archive.
-const FROM_WAL_ARCHIVE: [Goal; 4] =
-    [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase, Goal::ListArchive];
 const OWN_CAPABILITIES: [&str; 3] =
     [reports::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
 
 impl Hosting {
     /// Whether the agent announces this step or capability to the registry.
     pub(crate) fn supports(&self, name: &str) -> bool {
+        let step = Goal::parse(name).and_then(Goal::agent_spec);
         let needs_own =
-            OWN_CAPABILITIES.contains(&name) || FROM_WAL_ARCHIVE.map(Goal::as_str).contains(&name);
+            OWN_CAPABILITIES.contains(&name) || step.is_some_and(|step| step.server == Server::Own);
         self.own().is_some() || !needs_own
     }
 

@@ -5,7 +5,7 @@
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
 //! drop_roles   ◄─ drop_database   ◄─ close_doors ◄─ a failure at any of them           (back), then prove_absence
 //! ```
-//! Every step can be repeated after a crash. [`kind`] defines how the executor treats each step.
+//! Every step can be repeated after a crash. Each step is declared in [`Goal`], and this module has its code.
 
 mod absence;
 mod adopt;
@@ -51,11 +51,12 @@ use reeve_database::progress::Progress;
 use reeve_database::schema::Channel;
 use reeve_database::tenant::TenantSpec;
 use reeve_domain::machine::operation::Goal;
+use reeve_domain::machine::operation::declaration::{Runner, Undo};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::{MovedStream, StepKey, step_order};
 
 use crate::cdc::arrival::Arrival;
-use crate::credentials::{CredentialSelector, Login};
+use crate::credentials::Login;
 use crate::hosting::Hosting;
 
 #[cfg(feature = "mutants")]
@@ -100,134 +101,110 @@ impl Context<'_> {
     }
 }
 
-/// Which login must be fetched for a step, if any.
-pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSelector> {
-    match (goal, undo) {
-        (Goal::CloseDoors, true)
-        | (Goal::CreateRoles | Goal::AdoptDatabase | Goal::Probe | Goal::RetireLogin, false) => {
-            Some(CredentialSelector::InForce)
-        }
-        (Goal::PrepareLogin, false) => Some(CredentialSelector::Next {
-            slot: tenant.active_slot.other(),
-            version: tenant.credential_version + 1,
-        }),
-        _ => None,
-    }
-}
-
-/// Runs a step. Each future is boxed, so that the optimizer does not merge all steps into one function.
+/// Runs a step.
 pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
-    match goal {
-        Goal::CreateRoles => Box::pin(roles::check_and_create(context)),
-        Goal::CreateDatabase => Box::pin(database::create(context)),
-        Goal::OpenDoors => Box::pin(hba::open(context)),
-        Goal::Migrate => Box::pin(migrate::migrate(context)),
-        Goal::Seed => Box::pin(migrate::seed(context)),
-        Goal::ChangeSchema => Box::pin(change_schema::forward(context)),
-        Goal::ChangeSettings => Box::pin(change_settings::forward(context)),
-        Goal::RunCommand => Box::pin(run_command::forward(context)),
-        Goal::CheckDrift => Box::pin(drift::forward(context)),
-        Goal::Maintain => Box::pin(maintain::forward(context)),
-        Goal::Probe => Box::pin(probe::probe(context)),
-        Goal::Audit => Box::pin(isolation_check::audit(context)),
-        Goal::ChangeDoors => Box::pin(hba::change(context)),
-        Goal::PrepareLogin => Box::pin(rotate::prepare(context)),
-        Goal::RetireLogin => Box::pin(rotate::retire(context)),
-        Goal::CloseDoors => Box::pin(hba::close(context)),
-        Goal::FreezeWrites => Box::pin(relocate::freeze(context)),
-        Goal::ConfirmFreeze => Box::pin(relocate::confirm_freeze(context)),
-        Goal::RetireDatabase => Box::pin(relocate::retire(context)),
-        Goal::RemoveCopy => Box::pin(relocate::remove_copy(context)),
-        Goal::TakeOverDatabase => Box::pin(adoption::take_over(context)),
-        Goal::SealDatabase => Box::pin(adoption::seal(context)),
-        Goal::ReturnDatabase => Box::pin(adoption::release(context)),
-        Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
-        Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => Box::pin(backup::forward(context)),
-        Goal::DropDatabase => Box::pin(database::mark_and_drop(context)),
-        Goal::DropRoles => Box::pin(roles::drop(context)),
-        Goal::ProveAbsence => Box::pin(absence::prove(context)),
-        Goal::EraseTenant => Box::pin(erase::erase(context)),
-        Goal::PlanMove => Box::pin(online::plan::forward(context)),
-        Goal::PublishChanges => Box::pin(online::publish::forward(context)),
-        Goal::UnpublishChanges => Box::pin(online::publish::unpublish(context)),
-        Goal::AdmitChanges => Box::pin(online::admit::forward(context)),
-        Goal::FollowChanges => Box::pin(online::follow::forward(context)),
-        Goal::ReceiveChanges => Box::pin(online::receive::forward(context)),
-        Goal::FinishCopy => Box::pin(online::finish::forward(context)),
-        Goal::TakeBackup
-        | Goal::VerifyBackup
-        | Goal::CompareBackup
-        | Goal::DeleteBackups
-        | Goal::LoadDatabase
-        | Goal::SwapDatabase
-        | Goal::DropSideDatabase
-        | Goal::ExportDatabase => Box::pin(backup::forward(context)),
-        Goal::Activate
-        | Goal::Release
-        | Goal::KeepDoors
-        | Goal::PublishCredential
-        | Goal::DrainClients
-        | Goal::SwitchGroup => Box::pin(ready(Err(kind::unsupported(goal.as_str())))),
+    match code(goal) {
+        Code::Forward(run) | Code::Both(run, _) => run(context),
+        Code::InRegistry => Box::pin(ready(Err(kind::unsupported(goal.as_str())))),
     }
 }
 
-/// Undoes a step's changes.
+/// Undoes a step's changes. If the step was still running, the executor has already stopped it.
 pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
+    let result = match (code(goal), goal.declaration().undo) {
+        (Code::Both(_, reverse), _) => return reverse(context),
+        (_, Undo::Repeat) => return forward(goal, context),
+        (_, Undo::Stop) => Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped"))),
+        (_, Undo::Nothing) => Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo"))),
+        (_, Undo::Reverse | Undo::Impossible) => {
+            Err(Error::permanent("UNKNOWN_STEP", format!("this agent cannot undo {}", goal.as_str())))
+        }
+    };
+    Box::pin(ready(result))
+}
+
+/// Each future is boxed, so that the optimizer does not merge all steps into one function.
+type Run = for<'a> fn(&'a Context<'a>) -> BoxFuture<'a, StepResult>;
+
+/// The agent's code for a step.
+#[derive(Clone, Copy)]
+enum Code {
+    Forward(Run),
+    /// The step, and its undo.
+    Both(Run, Run),
+    InRegistry,
+}
+
+#[rustfmt::skip]
+const fn code(goal: Goal) -> Code {
+    use Code::{Both, Forward, InRegistry};
     match goal {
-        Goal::CreateRoles => Box::pin(roles::undo_create(context)),
-        Goal::CreateDatabase => Box::pin(database::undo_create(context)),
-        Goal::OpenDoors => Box::pin(hba::close(context)),
-        Goal::CloseDoors => Box::pin(hba::reopen(context)),
-        Goal::FreezeWrites => Box::pin(relocate::unfreeze(context)),
-        Goal::AdoptDatabase => Box::pin(adopt::undo(context)),
-        Goal::TakeOverDatabase => Box::pin(adoption::give_back(context)),
-        Goal::RestoreServer => Box::pin(backup::undo(context)),
-        // When the registry orders this undo, it sends the allowlist that the tenant had before the change.
-        Goal::ChangeDoors => Box::pin(hba::set(context)),
-        Goal::PrepareLogin => Box::pin(rotate::undo_prepare(context)),
-        Goal::ChangeSchema => Box::pin(change_schema::undo(context)),
-        Goal::ChangeSettings => Box::pin(change_settings::undo(context)),
-        Goal::RunCommand => Box::pin(run_command::undo(context)),
-        Goal::CheckDrift => Box::pin(drift::undo(context)),
-        Goal::Maintain => Box::pin(maintain::undo(context)),
-        Goal::PublishChanges => Box::pin(online::publish::undo(context)),
-        Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // These steps of an online move or import need no undo of their own. The undo of `load_database` drops the
-        // copy of the database, and the copy's login. If the copy has already replaced the tenant's database, the
-        // undo of `create_database` drops the copy.
-        Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
-            Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
-        }
-        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze | Goal::ListArchive => {
-            Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))))
-        }
-        Goal::ProveAbsence => Box::pin(absence::prove(context)),
-        Goal::TakeBackup
-        | Goal::VerifyBackup
-        | Goal::CompareBackup
-        | Goal::DeleteBackups
-        | Goal::LoadDatabase
-        | Goal::SwapDatabase
-        | Goal::DropSideDatabase
-        | Goal::ExportDatabase => Box::pin(backup::undo(context)),
-        Goal::RetireLogin
-        | Goal::EraseTenant
-        | Goal::ReplaceServer
-        | Goal::UnpublishChanges
-        | Goal::RetireDatabase
-        | Goal::RemoveCopy
-        | Goal::SealDatabase
-        | Goal::ReturnDatabase
-        | Goal::DropDatabase
-        | Goal::DropRoles
-        | Goal::Activate
-        | Goal::Release
-        | Goal::KeepDoors
-        | Goal::PublishCredential
-        | Goal::DrainClients
-        | Goal::SwitchGroup => Box::pin(ready(Err(Error::permanent(
-            "UNKNOWN_STEP",
-            format!("this agent cannot undo {}", goal.as_str()),
-        )))),
+        Goal::CreateRoles => Both(|c| Box::pin(roles::check_and_create(c)), |c| Box::pin(roles::undo_create(c))),
+        Goal::CreateDatabase => Both(|c| Box::pin(database::create(c)), |c| Box::pin(database::undo_create(c))),
+        Goal::OpenDoors => Both(|c| Box::pin(hba::open(c)), |c| Box::pin(hba::close(c))),
+        Goal::Migrate => Forward(|c| Box::pin(migrate::migrate(c))),
+        Goal::Seed => Forward(|c| Box::pin(migrate::seed(c))),
+        Goal::Probe => Forward(|c| Box::pin(probe::probe(c))),
+        Goal::CloseDoors => Both(|c| Box::pin(hba::close(c)), |c| Box::pin(hba::reopen(c))),
+        Goal::DropDatabase => Forward(|c| Box::pin(database::mark_and_drop(c))),
+        Goal::DropRoles => Forward(|c| Box::pin(roles::drop(c))),
+        Goal::ProveAbsence => Forward(|c| Box::pin(absence::prove(c))),
+        Goal::Audit => Forward(|c| Box::pin(isolation_check::audit(c))),
+        // The order for this undo has the allowlist that the tenant had before the change.
+        Goal::ChangeDoors => Both(|c| Box::pin(hba::change(c)), |c| Box::pin(hba::set(c))),
+        Goal::PrepareLogin => Both(|c| Box::pin(rotate::prepare(c)), |c| Box::pin(rotate::undo_prepare(c))),
+        Goal::RetireLogin => Forward(|c| Box::pin(rotate::retire(c))),
+        Goal::TakeBackup => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::VerifyBackup => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::DeleteBackups => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::LoadDatabase => Both(|c| Box::pin(backup::forward(c)), |c| Box::pin(backup::undo(c))),
+        Goal::SwapDatabase => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::DropSideDatabase => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::ExportDatabase => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::ChangeSchema => Both(|c| Box::pin(change_schema::forward(c)), |c| Box::pin(change_schema::undo(c))),
+        Goal::CheckDrift => Both(|c| Box::pin(drift::forward(c)), |c| Box::pin(drift::undo(c))),
+        Goal::FreezeWrites => Both(|c| Box::pin(relocate::freeze(c)), |c| Box::pin(relocate::unfreeze(c))),
+        Goal::ConfirmFreeze => Forward(|c| Box::pin(relocate::confirm_freeze(c))),
+        Goal::RetireDatabase => Forward(|c| Box::pin(relocate::retire(c))),
+        Goal::CompareBackup => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::RestoreServer => Both(|c| Box::pin(backup::forward(c)), |c| Box::pin(backup::undo(c))),
+        Goal::ReplaceServer => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::AdoptDatabase => Both(|c| Box::pin(adopt::adopt(c)), |c| Box::pin(adopt::undo(c))),
+        Goal::RunCommand => Both(|c| Box::pin(run_command::forward(c)), |c| Box::pin(run_command::undo(c))),
+        Goal::EraseTenant => Forward(|c| Box::pin(erase::erase(c))),
+        Goal::PlanMove => Forward(|c| Box::pin(online::plan::forward(c))),
+        Goal::PublishChanges => Both(|c| Box::pin(online::publish::forward(c)), |c| Box::pin(online::publish::undo(c))),
+        Goal::UnpublishChanges => Forward(|c| Box::pin(online::publish::unpublish(c))),
+        Goal::AdmitChanges => Forward(|c| Box::pin(online::admit::forward(c))),
+        Goal::FollowChanges => Both(|c| Box::pin(online::follow::forward(c)), |c| Box::pin(online::follow::undo(c))),
+        Goal::FinishCopy => Forward(|c| Box::pin(online::finish::forward(c))),
+        Goal::ReceiveChanges => Forward(|c| Box::pin(online::receive::forward(c))),
+        Goal::Maintain => Both(|c| Box::pin(maintain::forward(c)), |c| Box::pin(maintain::undo(c))),
+        Goal::ListArchive => Forward(|c| Box::pin(backup::forward(c))),
+        Goal::TakeOverDatabase => Both(|c| Box::pin(adoption::take_over(c)), |c| Box::pin(adoption::give_back(c))),
+        Goal::SealDatabase => Forward(|c| Box::pin(adoption::seal(c))),
+        Goal::ReturnDatabase => Forward(|c| Box::pin(adoption::release(c))),
+        Goal::RemoveCopy => Forward(|c| Box::pin(relocate::remove_copy(c))),
+        Goal::ChangeSettings => Both(|c| Box::pin(change_settings::forward(c)), |c| Box::pin(change_settings::undo(c))),
+        Goal::Activate | Goal::Release | Goal::KeepDoors | Goal::PublishCredential | Goal::DrainClients
+        | Goal::SwitchGroup => InRegistry,
     }
 }
+
+// Fails the build with a step's name unless its code fits its declaration. A step needs `Code::Both` exactly if it
+// declares `Undo::Reverse`.
+const _: () = {
+    let mut index = 0;
+    while index < Goal::ALL.len() {
+        let declared = Goal::ALL[index].declaration();
+        let is_agents = matches!(declared.runner, Runner::Agent(_));
+        let is_reversed = matches!(declared.undo, Undo::Reverse);
+        let fits = match code(Goal::ALL[index]) {
+            Code::Forward(_) => is_agents && !is_reversed,
+            Code::Both(..) => is_agents && is_reversed,
+            Code::InRegistry => !is_agents && !is_reversed,
+        };
+        assert!(fits, "{}", declared.name);
+        index += 1;
+    }
+};

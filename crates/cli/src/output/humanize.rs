@@ -1,8 +1,8 @@
 //! Formats times, durations, sizes and states for display.
 
 use jiff::{SignedDuration, Timestamp};
+pub use reeve_domain::machine::operation::step_label;
 pub use reeve_domain::text::bytes;
-pub use reeve_proto::step_label;
 
 /// Converts a protobuf enum name for display: `STATE_ACTIVE` with the prefix `STATE_` becomes `active`.
 pub fn plain(name: &str, prefix: &str) -> String {

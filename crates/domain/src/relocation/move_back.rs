@@ -19,7 +19,7 @@ use crate::group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
 use crate::machine::operation::{
-    Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task,
+    Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task, lists,
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -104,32 +104,23 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     let (present, former) = (&task.from, &task.to);
     // Undoing the `create_database` step drops the database that the move left behind. Load the backup before that
     // step, so that a damaged backup fails the operation while that database is still safe.
-    let load: &[(Goal, &Name)] = &[
-        (Goal::CreateRoles, former),
-        (Goal::LoadDatabase, former),
-        (Goal::CreateDatabase, former),
-        (Goal::OpenDoors, former),
-    ];
-    let freeze: &[(Goal, &Name)] = &[(Goal::FreezeWrites, present), (Goal::CompareBackup, present)];
-    let swap: &[(Goal, &Name)] =
-        &[(Goal::SwapDatabase, former), (Goal::Probe, former), (Goal::Audit, former)];
-    let switch: &[(Goal, &Name)] = &[
-        (Goal::SwitchGroup, former),
-        (Goal::CloseDoors, present),
-        (Goal::RetireDatabase, present),
-        (Goal::DropRoles, present),
-        (Goal::DropSideDatabase, former),
-    ];
+    let load = lists::on_primaries(&[(
+        &[Goal::CreateRoles, Goal::LoadDatabase, Goal::CreateDatabase, Goal::OpenDoors],
+        former,
+    )]);
+    let freeze = lists::on_primaries(&[(&[Goal::FreezeWrites, Goal::CompareBackup], present)]);
+    let swap = lists::on_primaries(&[(&[Goal::SwapDatabase], former), (lists::CHECK, former)]);
+    let switch = lists::on_primaries(&[
+        (&[Goal::SwitchGroup], former),
+        (lists::LEAVE, present),
+        (&[Goal::DropSideDatabase], former),
+    ]);
     // The swap needs the sequences that the freeze reports.
-    let steps = match state.cluster.version >= RELEASE_0_5 {
+    let mut steps = match state.cluster.version >= RELEASE_0_5 {
         true => [load, freeze, swap, switch].concat(),
         false => [load, swap, freeze, switch].concat(),
     };
-    let steps = steps
-        .into_iter()
-        .filter(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup)
-        .map(|(goal, group)| (goal, Executor::PrimaryOf(group.clone())))
-        .collect();
+    steps.retain(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup);
     let (kind, scheduling) = match order.compare_only {
         true => (Kind::Verify, take::scheduling(false)),
         false => (Kind::Move, SchedulingOptions::default()),

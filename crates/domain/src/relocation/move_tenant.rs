@@ -22,7 +22,8 @@ use crate::group::{self, Group};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Next, Workflow};
 use crate::machine::operation::{
-    Direction, Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task, supports,
+    Direction, Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, StepState, Task, lists,
+    supports,
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -132,22 +133,15 @@ impl Move {
 
     fn offline_steps(&self, state: &State) -> Vec<(Goal, Executor)> {
         let (source, target) = (&self.from, &self.to);
-        let mut steps = on_primaries(&[
-            (Goal::CreateRoles, target),
-            (Goal::CreateDatabase, target),
-            (Goal::OpenDoors, target),
-            (Goal::FreezeWrites, source),
-            (Goal::TakeBackup, source),
-            (Goal::LoadDatabase, target),
-            (Goal::SwapDatabase, target),
-            (Goal::Probe, target),
-            (Goal::Audit, target),
-            (Goal::ConfirmFreeze, source),
-            (Goal::SwitchGroup, target),
-            (Goal::CloseDoors, source),
-            (Goal::RetireDatabase, source),
-            (Goal::DropRoles, source),
-            (Goal::DropSideDatabase, target),
+        let mut steps = lists::on_primaries(&[
+            (lists::CREATE, target),
+            (&[Goal::FreezeWrites, Goal::TakeBackup], source),
+            (&[Goal::LoadDatabase, Goal::SwapDatabase], target),
+            (lists::CHECK, target),
+            (&[Goal::ConfirmFreeze], source),
+            (&[Goal::SwitchGroup], target),
+            (lists::LEAVE, source),
+            (&[Goal::DropSideDatabase], target),
         ]);
         if !state.group(source).is_ok_and(|group| can_confirm_freeze(state, group)) {
             steps.retain(|(goal, _)| *goal != Goal::ConfirmFreeze);
@@ -157,26 +151,17 @@ impl Move {
 
     fn online_steps(&self) -> Vec<(Goal, Executor)> {
         let (source, target) = (&self.from, &self.to);
-        on_primaries(&[
-            (Goal::PlanMove, source),
-            (Goal::CreateRoles, target),
-            (Goal::CreateDatabase, target),
-            (Goal::OpenDoors, target),
-            (Goal::Probe, target),
-            (Goal::Audit, target),
-            (Goal::PublishChanges, source),
-            (Goal::TakeBackup, source),
-            (Goal::LoadDatabase, target),
-            (Goal::AdmitChanges, target),
-            (Goal::FollowChanges, source),
-            (Goal::FinishCopy, target),
-            (Goal::SwitchGroup, target),
-            (Goal::UnpublishChanges, source),
-            (Goal::TakeBackup, source),
-            (Goal::CloseDoors, source),
-            (Goal::RetireDatabase, source),
-            (Goal::DropRoles, source),
-            (Goal::DropSideDatabase, target),
+        lists::on_primaries(&[
+            (&[Goal::PlanMove], source),
+            (lists::CREATE, target),
+            (lists::CHECK, target),
+            (&[Goal::PublishChanges, Goal::TakeBackup], source),
+            (&[Goal::LoadDatabase, Goal::AdmitChanges], target),
+            (&[Goal::FollowChanges], source),
+            (&[Goal::FinishCopy, Goal::SwitchGroup], target),
+            (&[Goal::UnpublishChanges, Goal::TakeBackup], source),
+            (lists::LEAVE, source),
+            (&[Goal::DropSideDatabase], target),
         ])
     }
 
@@ -243,11 +228,6 @@ impl Move {
         }
         Ok(())
     }
-}
-
-fn on_primaries(steps: &[(Goal, &Name)]) -> Vec<(Goal, Executor)> {
-    let on_primary = |(goal, group): &(Goal, &Name)| (*goal, Executor::PrimaryOf((*group).clone()));
-    steps.iter().map(on_primary).collect()
 }
 
 /// Whether every member of the source supports `confirm_freeze`. A failover may make any of them the primary.

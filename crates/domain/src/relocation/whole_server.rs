@@ -15,15 +15,14 @@ use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
 use crate::group;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
-use crate::machine::operation::{self, Goal};
+use crate::machine::operation::{self, Goal, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The steps that put an existing database on the server into service as a tenant's database.
-pub(crate) const ADOPTION: [Goal; 5] =
-    [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Probe, Goal::Audit, Goal::Activate];
+/// The steps that make an existing database on the server a tenant's database, ready for the checks.
+pub(crate) const ADOPTION: &[Goal] = &[Goal::AdoptDatabase, Goal::OpenDoors];
 
 /// The restore of a lost group's server on another group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +39,10 @@ pub struct ServerRestore {
 impl ServerRestore {
     /// The steps of one tenant's recovery.
     pub(crate) fn goals(&self) -> Vec<Goal> {
-        let first = [Goal::RestoreServer, Goal::ReplaceServer].into_iter();
-        first.filter(|_| self.data_time.is_none()).chain(ADOPTION).collect()
+        match self.data_time {
+            None => lists::then_activate(&[&[Goal::RestoreServer, Goal::ReplaceServer], ADOPTION]),
+            Some(_) => lists::then_activate(&[ADOPTION]),
+        }
     }
 
     /// Records that the target group is now running the restored server.

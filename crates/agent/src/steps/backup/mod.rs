@@ -83,7 +83,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }
 }
 
-/// Undoes the step. If [`forward`] was still running, the executor has already stopped it.
+/// Undoes `load_database` or `restore_server`.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,

@@ -17,7 +17,7 @@ use crate::cluster::version;
 use crate::consequence::{self, Consequence};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
-use crate::machine::operation::{self, Executor, Goal, Operation, StepResult, StepState, Task};
+use crate::machine::operation::{self, Goal, Operation, StepResult, StepState, Task, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
@@ -266,23 +266,17 @@ pub(crate) fn delete_with_backup(
 ) -> Result<Change, Refusal> {
     let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, Kind::Final)?;
     let drills = !order.skip_drill && state.cluster.version >= version::RELEASE_0_2;
-    let goals = [
-        Goal::CloseDoors,
-        Goal::TakeBackup,
-        Goal::LoadDatabase,
-        // This also drops the database of the test restore.
-        Goal::DropDatabase,
-        Goal::DropRoles,
-        Goal::ProveAbsence,
-        Goal::Release,
-    ];
-    let goals = goals.into_iter().filter(|goal| drills || *goal != Goal::LoadDatabase);
+    // The step `drop_database` also drops the database of the test restore.
+    let goals = match drills {
+        true => lists::remove(&[Goal::TakeBackup, Goal::LoadDatabase]),
+        false => lists::remove(&[Goal::TakeBackup]),
+    };
     let new = NewTask {
         id: order.operation,
         kind: operation::Kind::Offboard,
         tenant: order.tenant,
         task: Task::Delete(FinalBackup { take, status: None }),
-        steps: goals.map(|goal| (goal, Executor::Primary)).collect(),
+        steps: lists::on_primary(goals),
         turn: order.turn,
     };
     task::start(state, at, actor, new)

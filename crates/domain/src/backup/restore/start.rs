@@ -6,7 +6,7 @@ use crate::group::encryption;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask};
-use crate::machine::operation::{Executor, Goal, Kind, SchedulingOptions, Task};
+use crate::machine::operation::{Executor, Goal, Kind, SchedulingOptions, Task, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::whole_server::ADOPTION;
@@ -31,21 +31,21 @@ impl Restore {
             Source::Kept(_) => &[Goal::SwapDatabase],
             Source::Server(_) | Source::InPlace => &[],
         };
-        let before: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
         // Dropping a database waits for a checkpoint, so an import whose source is closed activates the tenant first.
         let is_paused =
             self.follow.is_some() && state.cluster.version >= crate::cluster::version::RELEASE_0_4;
-        let after: &[Goal] = match is_paused {
-            true => &[Goal::Probe, Goal::Audit, Goal::Activate, Goal::DropSideDatabase],
-            false => &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate],
+        let drop_empty: &[Goal] = &[Goal::DropSideDatabase];
+        let onboard = match is_paused {
+            true => lists::join(&[&lists::then_activate(&[lists::CREATE, load]), drop_empty]),
+            false => lists::then_activate(&[lists::CREATE, load, drop_empty]),
         };
         let (kind, goals) = match self.purpose {
             Purpose::Replace => (Kind::Restore, load.to_vec()),
-            Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
+            Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, onboard),
             Purpose::Recover { .. } | Purpose::Reclaim => match &self.source {
-                Source::InPlace => (Kind::Recover, ADOPTION.to_vec()),
+                Source::InPlace => (Kind::Recover, lists::then_activate(&[ADOPTION])),
                 Source::Server(server) => (Kind::Recover, server.goals()),
-                _ => (Kind::Recover, [before, load, after].concat()),
+                _ => (Kind::Recover, onboard),
             },
         };
         if matches!(self.source, Source::Archive { .. }) {

@@ -14,19 +14,26 @@
 //! only after the change has taken effect. Until then the `Tenant` keeps the old values, which an undo needs.
 
 mod accept;
+pub mod declaration;
 mod executor;
+mod goal;
+pub(crate) mod lists;
 pub mod plan;
 pub mod plan_queue;
 mod queue;
 mod report;
+mod settle;
 mod step;
 pub(crate) mod task;
 
 use serde::{Deserialize, Serialize};
 
 pub use accept::Accept;
+pub use declaration::step_label;
 pub(crate) use executor::has_lost_its_standby;
 pub use executor::{Executor, Progress, assigned_to, check_supported, supports};
+pub use goal::Goal;
+pub use lists::steps;
 pub use queue::{
     ExhaustedLimit, Limits, Priority, QUEUED_MAX, QUEUED_PER_TENANT_MAX, QUEUED_URGENT_MAX,
     SHARED_PER_SERVER, SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
@@ -38,7 +45,7 @@ pub use report::{
     CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, is_counted, report, retry, timeout,
 };
 pub(crate) use report::{abandon, advance, clip_line, end, preempt, store};
-pub use step::{Direction, Goal, Step, StepAssignee, StepState, steps};
+pub use step::{Direction, Step, StepAssignee, StepState};
 pub use task::{StepResult, Task};
 
 use crate::backup::BackupRef;

@@ -7,6 +7,7 @@ use crate::backoff;
 use crate::cluster::version::{RELEASE_0_1, RELEASE_0_4};
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::machine::frozen_text::WARNING;
+use crate::machine::operation::declaration::Runner;
 use crate::machine::operation::task::{self, Next};
 use crate::machine::operation::{
     Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepResult, StepState, Wait, executor,
@@ -16,9 +17,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::leftovers;
 use crate::relocation::online::{other_operations, supervise, switch};
-use crate::stream::cdc;
+use crate::tenant;
 use crate::tenant::credential::rotate;
-use crate::tenant::{self, allowlist};
 use crate::text::clip;
 use crate::values::Name;
 
@@ -422,32 +422,13 @@ pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
         return Ok(());
     };
     next.open(at);
-    if next.addressee == StepAssignee::Registry && next.goal != Goal::DrainClients {
-        settle(state, at, operation)?;
-        task::step_done(state, at, operation, None)?;
-        return advance(state, at, operation);
+    match next.goal.declaration().runner {
+        Runner::Agent(_) | Runner::Wait => return Ok(()),
+        Runner::Registry(settle) => settle(state, at, operation)?,
+        Runner::Workflow => {}
     }
-    Ok(())
-}
-
-/// Runs a step that is assigned to the state machine itself.
-fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
-    match operation.steps[operation.cursor].goal {
-        Goal::Activate => {
-            let warnings = cdc::first_snapshot::activation_warnings(state, operation);
-            let step = &mut operation.steps[operation.cursor];
-            step.proof.extend(warnings.iter().map(|warning| format!("{WARNING}{warning}")));
-            state.set_status(&operation.tenant, at, tenant::Status::Active)
-        }
-        Goal::Release => {
-            state.remove_tenant(&operation.tenant, at);
-            Ok(())
-        }
-        Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
-        Goal::PublishCredential => rotate::publish(state, at, operation),
-        // The `steps` function assigns all remaining goals to an agent.
-        _ => Ok(()),
-    }
+    task::step_done(state, at, operation, None)?;
+    advance(state, at, operation)
 }
 
 /// Retries the step after a short delay, or fails the step if it has used up its attempts.

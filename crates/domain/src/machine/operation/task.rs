@@ -8,6 +8,7 @@ use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::frozen_text::WARNING;
+use crate::machine::operation::declaration::Server;
 use crate::machine::operation::{
     Executor, Goal, Kind, Lock, Operation, SchedulingOptions, Step, executor, queue,
 };
@@ -232,7 +233,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     let mut epoch = None;
     for (goal, executor) in new.steps {
         let group = executor.group(state, &new.tenant)?;
-        if matches!(goal, Goal::TakeBackup | Goal::ExportDatabase) {
+        if goal.agent_spec().is_some_and(|spec| spec.server == Server::Dumpable) {
             features::require(state, &group.name, Feature::Backups, "tenant")?;
         }
         executor::check_supported(state, &group.primary, goal)?;

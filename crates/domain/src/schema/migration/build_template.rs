@@ -10,25 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::{rollout, scratch};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Task, Workflow};
-use crate::machine::operation::{Executor, Goal, Kind, Operation};
+use crate::machine::operation::{Goal, Kind, Operation, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::code_migrations;
 use crate::tenant::Create;
 use crate::values::Name;
-
-const GOALS: [Goal; 10] = [
-    Goal::CreateRoles,
-    Goal::CreateDatabase,
-    Goal::OpenDoors,
-    Goal::Migrate,
-    Goal::RunCommand,
-    Goal::CloseDoors,
-    Goal::DropDatabase,
-    Goal::DropRoles,
-    Goal::ProveAbsence,
-    Goal::Release,
-];
 
 /// An order to build a template.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +56,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
         kind: Kind::Onboard,
         tenant: create.id.clone(),
         task: Task::Template(template),
-        steps: GOALS.map(|goal| (goal, Executor::Primary)).into(),
+        steps: lists::on_primary(lists::on_scratch_tenant(&[&[Goal::Migrate, Goal::RunCommand]])),
         turn: create.turn,
     };
     scratch::reserve(state, at, create, &channel)?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::Accept;
 use crate::machine::operation::task::{self, NewTask, Task, Workflow};
-use crate::machine::operation::{Executor, Goal, Kind, Operation};
+use crate::machine::operation::{Goal, Kind, Operation, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::scratch;
@@ -26,10 +26,6 @@ pub const PREFIX: &str = "trial-";
 pub fn is_copy(channel: &str) -> bool {
     channel.strip_prefix(PREFIX).is_some_and(|id| id.len() == 12 && id.bytes().all(|c| c.is_ascii_hexdigit()))
 }
-
-const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
-const AFTER: [Goal; 5] =
-    [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
 
 /// An order to try a push's files on a scratch database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,17 +90,16 @@ pub(super) fn try_import(
 }
 
 fn new_task(create: &Create, trial: Trial) -> NewTask {
-    let own: &[Goal] = match trial {
-        Trial::Push(_) => &[Goal::Migrate, Goal::Seed, Goal::Probe, Goal::Audit],
-        Trial::Import(_) => &[Goal::LoadDatabase],
+    let goals = match trial {
+        Trial::Push(_) => lists::on_scratch_tenant(&[&[Goal::Migrate, Goal::Seed], lists::CHECK]),
+        Trial::Import(_) => lists::on_scratch_tenant(&[&[Goal::LoadDatabase]]),
     };
-    let goals = BEFORE.iter().chain(own).chain(&AFTER);
     NewTask {
         id: create.operation.clone(),
         kind: Kind::Onboard,
         tenant: create.id.clone(),
         task: Task::Trial(trial),
-        steps: goals.map(|goal| (*goal, Executor::Primary)).collect(),
+        steps: lists::on_primary(goals),
         turn: create.turn,
     }
 }

@@ -8,7 +8,7 @@ use super::Adoption;
 use crate::group::{self, Group};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
-use crate::machine::operation::{Executor, Goal, Kind, Operation, StepResult, Task};
+use crate::machine::operation::{Goal, Kind, Operation, StepResult, Task, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::version_names;
@@ -18,9 +18,6 @@ use crate::values::Name;
 
 /// The longest name that PostgreSQL allows for a database.
 pub const NAME_BYTES_MAX: usize = 63;
-
-const STEPS: [Goal; 5] =
-    [Goal::CreateRoles, Goal::TakeOverDatabase, Goal::Probe, Goal::Audit, Goal::Activate];
 
 /// Starts an adoption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +111,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         kind: Kind::Adopt,
         tenant: create.id.clone(),
         task: Task::Adopt(Adopt { database: database.clone(), schema_version }),
-        steps: STEPS.map(|goal| (goal, Executor::Primary)).into(),
+        steps: lists::on_primary(lists::then_activate(&[&[Goal::CreateRoles, Goal::TakeOverDatabase]])),
         turn: create.turn,
     };
     tenant::reserve_on(state, at, create, group.clone())?;

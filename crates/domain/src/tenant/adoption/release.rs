@@ -7,13 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
-use crate::machine::operation::{Executor, Goal, Kind, Operation, SchedulingOptions, StepResult, Task};
+use crate::machine::operation::{Goal, Kind, Operation, SchedulingOptions, StepResult, Task, lists};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::stream::cdc;
 use crate::tenant::Status;
-
-const STEPS: [Goal; 4] = [Goal::ReturnDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
 
 /// Starts a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +36,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         kind: Kind::Release,
         tenant: order.tenant,
         task: Task::Release(Release { database }),
-        steps: STEPS.map(|goal| (goal, Executor::Primary)).into(),
+        steps: lists::on_primary(lists::join(&[&[Goal::ReturnDatabase], lists::RELEASE])),
         turn: order.turn,
     };
     task::start(state, at, actor, new)

@@ -21,6 +21,7 @@ mod tenant_edit;
 
 use http::StatusCode;
 use reeve_domain::access::role::Action;
+use reeve_domain::machine::operation::step_label;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -157,8 +158,7 @@ impl Outcome {
     /// redirects to the operation's page.
     fn of_operation(visit: &Visit, command: Vec<String>, operation: Option<v1::Operation>) -> Outcome {
         let operation = operation.unwrap_or_default();
-        let steps: Vec<String> =
-            operation.steps.iter().map(|step| reeve_proto::step_label(&step.name)).collect();
+        let steps: Vec<String> = operation.steps.iter().map(|step| step_label(&step.name)).collect();
         Outcome {
             command,
             facts: vec![

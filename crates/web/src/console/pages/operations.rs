@@ -1,5 +1,6 @@
 //! The list of operations, and the page that shows one operation's steps.
 
+use reeve_domain::machine::operation::step_label;
 use reeve_proto::v1;
 use reeve_proto::v1::operation::{Kind, State};
 use reeve_proto::v1::operation_service_client::OperationServiceClient;
@@ -199,10 +200,7 @@ fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
     match (operation.state(), operation.steps.get(done)) {
         (State::Running, Some(step)) => {
             let label = visit.fill("Step {} of {}", &[&(done + 1).to_string(), &all.to_string()]);
-            lines([
-                message(reeve_proto::step_label(&step.name)),
-                markup::bar(Tone::Busy, done as u64, all as u64, &label),
-            ])
+            lines([message(step_label(&step.name)), markup::bar(Tone::Busy, done as u64, all as u64, &label)])
         }
         (State::Queued, _) => message(&operation.waits_for),
         (State::Done, _) => {
@@ -248,7 +246,7 @@ fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Marku
         }
     }
     [
-        message(reeve_proto::step_label(&step.name)),
+        message(step_label(&step.name)),
         state,
         lines(details),
         muted(took(visit, step.start_time, step.end_time)),

@@ -10,6 +10,7 @@ use crate::backup::{DAY_MS, policy};
 use crate::cluster::version::{self, RELEASE_0_2};
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -184,12 +185,12 @@ impl Order {
                 }
             }
             Order::Fail { error } => {
-                known.failure.get_or_insert(crate::machine::operation::clip(&error));
+                known.failure.get_or_insert(crate::machine::operation::clip_line(&error));
             }
         }
         Ok(match *known == before && !has_changed_stores {
             true => Change::none(),
-            false => Change::of(RESOURCE.to_owned()),
+            false => Change::of(AuditResource::Checkpoints),
         })
     }
 
@@ -215,7 +216,7 @@ impl Order {
                     .detail(move || format!("{} {}", written.number, digest::hex(&written.hash))),
             Order::Fail { error } =>
                 Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Pilot, Effect::Plain)
-                    .detail(move || crate::machine::operation::clip(error)),
+                    .detail(move || crate::machine::operation::clip_line(error)),
         }
     }
 }

@@ -175,11 +175,6 @@ async fn list(session: &Session) -> Result<v1::ListKeysResponse, Failure> {
     Ok(session.api()?.keys().list_keys(request).await?.into_inner())
 }
 
-/// Whether a new node needs the root.key that the cluster was created with.
-pub(crate) async fn needs_first_file(session: &Session) -> Result<bool, Failure> {
-    Ok(list(session).await?.first_file)
-}
-
 async fn show(session: &Session, is_dry_run: bool) -> Result<(), Failure> {
     if is_dry_run {
         session.say("dry run: the change would be accepted; nothing was changed");

@@ -7,6 +7,7 @@ use crate::backoff;
 use crate::cluster::version::{RELEASE_0_1, RELEASE_0_4};
 use crate::ids::{Epoch, OperationId, Stamp};
 use crate::machine::frozen_text::WARNING;
+use crate::machine::operation::declaration::Runner;
 use crate::machine::operation::task::{self, Next};
 use crate::machine::operation::{
     Direction, Goal, Kind, Operation, Status, Step, StepAssignee, StepResult, StepState, Wait, executor,
@@ -16,9 +17,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::leftovers;
 use crate::relocation::online::{other_operations, supervise, switch};
-use crate::stream::cdc;
+use crate::tenant;
 use crate::tenant::credential::rotate;
-use crate::tenant::{self, allowlist};
+use crate::text::clip;
 use crate::values::Name;
 
 /// An agent's report of one attempt at one step.
@@ -126,11 +127,11 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
         // `PROOF_LINES_MAX`.
         step.proof.clear();
     }
-    step.proof.extend(report.proof.iter().map(|line| clip(line)));
+    step.proof.extend(report.proof.iter().map(|line| clip_line(line)));
     step.proof.truncate(PROOF_LINES_MAX);
     step.error = match state.cluster.version >= RELEASE_0_1 {
-        true => clip_to(&report.error, ERROR_BYTES_MAX),
-        false => clip(&report.error),
+        true => clip(&report.error, ERROR_BYTES_MAX),
+        false => clip_line(&report.error),
     };
     match report.outcome {
         Outcome::Done | Outcome::AlreadyTrue => {
@@ -167,7 +168,7 @@ fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
         None | Some(Next::Advance) => {}
         Some(Next::Replace(steps)) => task::replace_steps(state, operation, steps)?,
         Some(Next::Fail { code, error }) => {
-            operation.steps[operation.cursor].error = clip_to(&error, ERROR_BYTES_MAX);
+            operation.steps[operation.cursor].error = clip(&error, ERROR_BYTES_MAX);
             return give_up(state, at, operation, code);
         }
     }
@@ -203,7 +204,7 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     let is_due = due.is_some_and(|due| at >= due);
     if step.goal == Goal::DrainClients && (is_due || rotate::is_drained(state, &operation)) {
         let proof = rotate::drained(state, &operation, step.timeout_ms);
-        operation.steps[index].proof = proof.iter().map(|line| clip(line)).collect();
+        operation.steps[index].proof = proof.iter().map(|line| clip_line(line)).collect();
         operation.wait = None;
         advance(state, at, &mut operation)?;
         return Ok(store(state, at, operation));
@@ -281,7 +282,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     }
     if operation.status == Status::Queued {
         operation.reason = CANCELLED.to_owned();
-        operation.detail = clip(&order.reason);
+        operation.detail = clip_line(&order.reason);
         end(state, at, &mut operation, Status::Undone);
         return Ok(store(state, at, operation));
     }
@@ -296,7 +297,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
         return Ok(Change::none());
     }
     operation.reason = CANCELLED.to_owned();
-    operation.detail = clip(&order.reason);
+    operation.detail = clip_line(&order.reason);
     begin_undo(state, at, &mut operation)?;
     Ok(store(state, at, operation))
 }
@@ -421,32 +422,13 @@ pub(crate) fn advance(state: &mut State, at: Stamp, operation: &mut Operation) -
         return Ok(());
     };
     next.open(at);
-    if next.addressee == StepAssignee::Registry && next.goal != Goal::DrainClients {
-        settle(state, at, operation)?;
-        task::step_done(state, at, operation, None)?;
-        return advance(state, at, operation);
+    match next.goal.declaration().runner {
+        Runner::Agent(_) | Runner::Wait => return Ok(()),
+        Runner::Registry(settle) => settle(state, at, operation)?,
+        Runner::Workflow => {}
     }
-    Ok(())
-}
-
-/// Runs a step that is assigned to the state machine itself.
-fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
-    match operation.steps[operation.cursor].goal {
-        Goal::Activate => {
-            let warnings = cdc::first_snapshot::activation_warnings(state, operation);
-            let step = &mut operation.steps[operation.cursor];
-            step.proof.extend(warnings.iter().map(|warning| format!("{WARNING}{warning}")));
-            state.set_status(&operation.tenant, at, tenant::Status::Active)
-        }
-        Goal::Release => {
-            state.remove_tenant(&operation.tenant, at);
-            Ok(())
-        }
-        Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
-        Goal::PublishCredential => rotate::publish(state, at, operation),
-        // The `steps` function assigns all remaining goals to an agent.
-        _ => Ok(()),
-    }
+    task::step_done(state, at, operation, None)?;
+    advance(state, at, operation)
 }
 
 /// Retries the step after a short delay, or fails the step if it has used up its attempts.
@@ -526,7 +508,7 @@ fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) 
     let step = &mut operation.steps[operation.cursor];
     step.state = StepState::Failed;
     operation.detail = format!("{}: {}", step.goal.as_str(), step.error);
-    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip(code) };
+    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip_line(code) };
     begin_undo(state, at, operation)
 }
 
@@ -595,14 +577,7 @@ pub(crate) fn end(state: &mut State, at: Stamp, operation: &mut Operation, statu
     }
 }
 
-pub(crate) fn clip(text: &str) -> String {
-    clip_to(text, LINE_BYTES_MAX)
-}
-
-fn clip_to(text: &str, bytes_max: usize) -> String {
-    let mut end = text.len().min(bytes_max);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
+/// Cuts a text to [`LINE_BYTES_MAX`].
+pub(crate) fn clip_line(text: &str) -> String {
+    clip(text, LINE_BYTES_MAX)
 }

@@ -4,9 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, id};
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::text::clip;
 
 /// A current problem, for which the leader raises or updates an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,11 +56,11 @@ impl RaisedAlert {
     pub fn add(&mut self, tenant: &TenantId, detail: &str) {
         if self.count == 1 && self.tenant.is_some() {
             self.tenants.extend(self.tenant.clone());
-            self.details.push(clip(&self.detail).to_owned());
+            self.details.push(clip(&self.detail, DETAIL_BYTES_MAX));
         }
         if self.count > 0 && self.tenants.len() < TENANTS_MAX {
             self.tenants.push(tenant.clone());
-            self.details.push(clip(detail).to_owned());
+            self.details.push(clip(detail, DETAIL_BYTES_MAX));
         }
         self.count += 1;
     }
@@ -113,7 +115,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
     }
     forget_oldest(state);
     Ok(match happened {
-        true => Change::of("alerts".to_owned()),
+        true => Change::of(AuditResource::Alerts),
         false => Change::none(),
     })
 }
@@ -123,7 +125,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
     raised.tenants.truncate(TENANTS_MAX);
     raised.details.truncate(TENANTS_MAX);
     let id = raised.id();
-    let detail = clip(&raised.detail).to_owned();
+    let detail = clip(&raised.detail, DETAIL_BYTES_MAX);
     let modified = state.revision.next();
     let before = state.alerts.get(&id);
     let alert = match before {
@@ -208,14 +210,6 @@ fn forget_oldest(state: &mut State) {
     }
 }
 
-pub(crate) fn clip(text: &str) -> &str {
-    let mut end = text.len().min(DETAIL_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
-}
-
 /// The alerts whose last state change has not been delivered to the webhook, in the order of those changes. If nothing
 /// has ever been delivered, only open alerts are returned.
 pub fn undelivered(state: &State) -> Vec<&Alert> {
@@ -245,5 +239,5 @@ pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change,
         return Ok(Change::none());
     }
     state.alerts_told = Some(order.through);
-    Ok(Change::of("alerts".to_owned()))
+    Ok(Change::of(AuditResource::Alerts))
 }

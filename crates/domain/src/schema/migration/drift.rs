@@ -4,9 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::migrate::is_in_use;
-use super::{clip, versions};
+use super::versions;
 use crate::cluster::version::RELEASE_0_5;
 use crate::ids::{OperationId, Stamp, TenantId};
+use crate::machine::audit_resource::AuditResource;
 use crate::machine::operation::task::{self, NewTask, StepResult, Task, Workflow};
 use crate::machine::operation::{
     Executor, Goal, Kind, Operation, PREEMPTED, Priority, SchedulingOptions, Status,
@@ -14,6 +15,7 @@ use crate::machine::operation::{
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::{Channel, Migration, Push};
+use crate::text::clip;
 use crate::values::Name;
 
 /// The maximum number of differences that are stored for one tenant.
@@ -63,7 +65,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
             versions::pushed(state, name)?;
             let tenants = state.tenants.values().filter(|t| t.schema.channel == *name && is_in_use(t));
             let tenants = tenants.filter(|t| !state.migrations.leaves_out(&t.id));
-            (tenants.map(|t| t.id.clone()).collect(), Change::of(format!("schema/{name}")))
+            (tenants.map(|t| t.id.clone()).collect(), Change::of(AuditResource::Channel(name.clone())))
         }
         Request::Tenant(id) => {
             CheckDrift::default().check(state, id)?;
@@ -71,7 +73,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
         }
         Request::Scheduled(ids) => {
             let known = ids.iter().filter(|id| state.tenants.contains_key(*id));
-            (known.cloned().collect(), Change::of("schemas".to_owned()))
+            (known.cloned().collect(), Change::of(AuditResource::Channels))
         }
     };
     state.migrations.drift_requests.extend(tenants);

@@ -13,6 +13,7 @@ use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{Advance, Durability, Lsn, Transition};
 use reeve_domain::group::{Endpoint, Facts, Region, ReportMember};
 use reeve_domain::ids::{AlertId, FindingId, TokenId};
+use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::machine::entry::FORMAT;
 use reeve_domain::machine::operation::{
@@ -157,7 +158,7 @@ fn commands() -> Vec<Command> {
         Command::CancelOperation(Cancel { operation, reason: "by mistake".into() }),
         Command::Witness(AuditOnly {
             action: "credential.read".into(),
-            resource: format!("tenant/{tenant}"),
+            resource: AuditResource::Tenant(tenant.clone()),
             tenant: Some(tenant),
             detail: "v1 slot a".into(),
             validity: None,
@@ -391,7 +392,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     });
     let certificate = Command::Witness(AuditOnly {
         action: "certificate.issue".into(),
-        resource: format!("principal/{ADMIN}"),
+        resource: AuditResource::Principal(ADMIN.into()),
         tenant: None,
         detail: "serial 01 client".into(),
         validity: Some(Validity { issued: Stamp(1_000), expires: Stamp(2_000) }),
@@ -521,7 +522,7 @@ fn every_released_command_is_read_as_it_was_written() {
         gold::check(&format!("v1/{variant}"), &entry(command));
         names.insert(variant);
     }
-    let known: BTreeSet<String> = gold::variants::<Command>().into_iter().map(str::to_owned).collect();
+    let known: BTreeSet<String> = gold::command_variants().into_iter().map(str::to_owned).collect();
     assert_eq!(names, known, "a command has no golden file");
     let files = std::fs::read_dir(gold::folder().join("v1")).unwrap().count();
     assert_eq!(files, names.len(), "a golden file has no command");
@@ -577,7 +578,7 @@ fn variants() -> Vec<String> {
         all.map(|variant| format!("{name}::{variant}")).collect()
     }
     [
-        of::<Command>("Command"),
+        gold::command_variants().into_iter().map(|variant| format!("Command::{variant}")).collect(),
         of::<Actor>("Actor"),
         of::<reeve_domain::access::principal::JoinKind>("Expect"),
         of::<Claim>("Claim"),
@@ -608,6 +609,8 @@ fn variants() -> Vec<String> {
         of::<Cause>("Cause"),
         of::<Transition>("Transition"),
         of::<reeve_domain::backup::Command>("backup::Command"),
+        // These are stored as backup commands.
+        of::<reeve_domain::relocation::Command>("backup::Command"),
         of::<reeve_domain::machine::operation::Task>("Task"),
         of::<reeve_domain::machine::operation::StepResult>("StepResult"),
         of::<Action>("replication::Action"),

@@ -1,0 +1,374 @@
+//! Creates the invitation for a registry node or an agent.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use futures::future::LocalBoxFuture;
+use reeve_cli_core::Caller;
+use reeve_cli_core::failure::{Exit, Failure};
+use reeve_client::v1;
+use reeve_domain::values::Cidr;
+use toml::{Table, toml};
+
+use crate::address::{address, listen, parse_host};
+use crate::invitation::{Invitation, Role};
+
+/// How long to wait for a response from a cluster that may not exist yet.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a new group's primary to report that PostgreSQL has started. A standby cannot be invited
+/// before that report.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(250);
+
+/// How to create an invitation's join token.
+#[derive(Clone, Copy)]
+pub struct TokenOptions<'a> {
+    pub ttl: Duration,
+    pub is_dry_run: bool,
+    /// Gives the id of the request. It is not called if no token is requested.
+    pub request_id: &'a dyn Fn() -> String,
+}
+
+/// An invitation, and what the user should know about it.
+pub struct Invited {
+    pub invitation: Invitation,
+    /// When the join token expires. A cluster's first node has no token.
+    pub expire_time: Option<prost_types::Timestamp>,
+    pub notes: Vec<String>,
+}
+
+/// A registry node that is to be invited.
+pub struct NewNode {
+    /// The folder that `cluster_init` wrote, or any folder with the cluster's root.key.
+    pub dir: PathBuf,
+    pub host: String,
+    pub bind: Option<IpAddr>,
+    pub port: u16,
+    pub peer_port: u16,
+    /// The address for probes and metrics.
+    pub http: Option<SocketAddr>,
+}
+
+impl NewNode {
+    /// Creates the node's invitation. If the cluster does not run yet, the node is its first, and creates it.
+    pub fn invite<'a>(
+        &'a self,
+        options: TokenOptions<'a>,
+        caller: &'a dyn Caller,
+    ) -> LocalBoxFuture<'a, Result<Invited, Failure>> {
+        Box::pin(invite_node(self, options, caller))
+    }
+}
+
+async fn invite_node(
+    new: &NewNode,
+    options: TokenOptions<'_>,
+    caller: &dyn Caller,
+) -> Result<Invited, Failure> {
+    let dir = &new.dir;
+    let root_key = read(&dir.join("root.key")).map_err(|error| {
+        Failure::usage("the root key was not found", format!("{error:#}"))
+            .fix("name a folder that holds the cluster's root.key with --dir")
+    });
+    let bootstrap = dir.join("n1/data/bootstrap.json");
+    let is_pending = bootstrap.exists();
+    if is_pending && !is_running(caller).await? {
+        return first_node(new, root_key?);
+    }
+    let root_key = match needs_first_file(caller).await {
+        Ok(true) => root_key?,
+        // The new node gets its keys from the cluster's key provider, so the invitation needs no root key.
+        Ok(false) => String::new(),
+        Err(failure) => return Err(root_key.err().unwrap_or(failure)),
+    };
+    let cluster = cluster(caller).await?;
+    if is_pending {
+        let pending: serde_json::Value = serde_json::from_str(&read(&bootstrap)?).unwrap_or_default();
+        if pending["cluster_id"] != cluster.cluster_id.as_str() {
+            let what = format!("{} is not the folder of cluster {}", dir.display(), cluster.cluster);
+            let failure = Failure::usage(what, "the context names another cluster");
+            return Err(
+                failure.fix("choose the right folder with --dir, or the right cluster with --context")
+            );
+        }
+        // The cluster exists now, so wipe bootstrap.json.
+        // Using it again would create a second cluster with the same id.
+        if !options.is_dry_run {
+            reeve_storage::files::wipe(&bootstrap)
+                .with_context(|| format!("removing {}", bootstrap.display()))?;
+        }
+    }
+
+    let [api, peer] = [new.port, new.peer_port].map(|port| address(&new.host, port));
+    let [listen_api, listen_peer] = [(&api, new.port), (&peer, new.peer_port)].map(|(advertised, port)| {
+        let bound = new.bind.map(|ip| SocketAddr::new(ip, port).to_string());
+        bound.unwrap_or_else(|| listen(None, advertised))
+    });
+    let order = v1::CreateJoinTokenRequest { role: v1::Role::Node.into(), ..Default::default() };
+    let (token, expire_time) = token(order, options, caller).await?;
+    let mut notes = Vec::new();
+    for id in cluster.nodes.iter().filter(|node| node.api_address == api).map(|node| node.id) {
+        notes.push(format!(
+            "node {id} already has this address; if that node's data is lost, run \
+             `reeve cluster remove-node {id}` after the host has joined"
+        ));
+    }
+    let (seeds, name) = (api_addresses(&cluster), cluster.cluster);
+    let http = new.http.map_or("127.0.0.1:7403".to_owned(), |http| http.to_string());
+    let settings = toml! {
+        cluster = name
+        [listen]
+        api = listen_api
+        peer = listen_peer
+        http = http
+        [advertise]
+        api = api
+        peer = peer
+        [seeds]
+        api = seeds
+    };
+    Ok(Invited { invitation: Invitation::new(settings, Role::Node { root_key, token }), expire_time, notes })
+}
+
+fn first_node(new: &NewNode, root_key: String) -> Result<Invited, Failure> {
+    let dir = new.dir.join("n1");
+    let config = dir.join("registry.toml");
+    let mut settings: Table =
+        toml::from_str(&read(&config)?).with_context(|| config.display().to_string())?;
+    settings.retain(|key, _| !matches!(key, "node_id" | "data_dir" | "identity" | "keys"));
+    let api = settings.get("advertise").and_then(|table| table.get("api")?.as_str());
+    let first = api.and_then(|api| parse_host(api.rsplit_once(':')?.0).ok()).unwrap_or_default();
+    if first != new.host {
+        let why = format!("the cluster's first node, {first}, does not answer");
+        let failure = Failure::new(Exit::Unavailable, format!("{} was not invited", new.host), why);
+        return Err(failure.fix(format!("invite {first} first; if it has joined, run `reeve doctor`")));
+    }
+    if let Some(toml::Value::Table(listen)) = settings.get_mut("listen") {
+        for (key, value) in listen {
+            let port = value.as_str().and_then(|at| at.parse::<SocketAddr>().ok()).map(|at| at.port());
+            let chosen = match key.as_str() {
+                "http" => new.http,
+                _ => new.bind.zip(port).map(SocketAddr::from),
+            };
+            if let Some(chosen) = chosen {
+                *value = chosen.to_string().into();
+            }
+        }
+    }
+    let notes = vec![format!("{first} is the first node, and will create the cluster")];
+    let role = Role::FirstNode {
+        root_key,
+        cert: read(&dir.join("node.crt"))?,
+        key: read(&dir.join("node.key.pem"))?,
+        ca: read(&dir.join("root.crt"))?,
+        bootstrap: read(&dir.join("data/bootstrap.json"))?,
+    };
+    Ok(Invited { invitation: Invitation::new(settings, role), expire_time: None, notes })
+}
+
+/// The details of an external server that go into an invitation. They do not include the password.
+#[derive(Clone)]
+pub struct ExternalServer {
+    /// The table `[external]`, without `ca_file`.
+    pub settings: Table,
+    pub ca_pem: String,
+    /// The parts of the URL that the agent ignores.
+    pub unused: Vec<&'static str>,
+}
+
+/// An agent that is to be invited.
+pub struct NewAgent {
+    pub name: String,
+    pub region: String,
+    pub group: String,
+    pub host: String,
+    pub bind: Option<IpAddr>,
+    /// PostgreSQL's port.
+    pub port: u16,
+    /// The address for probes and metrics.
+    pub http: String,
+    pub allow: Vec<Cidr>,
+    /// The folder with PostgreSQL's programs. If `None`, the agent uses the newest installed version.
+    pub bin_dir: Option<PathBuf>,
+    pub external: Option<ExternalServer>,
+}
+
+impl NewAgent {
+    /// Creates the agent's join token, and returns its invitation.
+    pub fn invite<'a>(
+        &'a self,
+        options: TokenOptions<'a>,
+        caller: &'a dyn Caller,
+    ) -> LocalBoxFuture<'a, Result<Invited, Failure>> {
+        Box::pin(self.invited(options, caller))
+    }
+
+    async fn invited(&self, options: TokenOptions<'_>, caller: &dyn Caller) -> Result<Invited, Failure> {
+        let NewAgent { name, group, external, .. } = self;
+        let primary = match external {
+            Some(_) => existing(group, caller).await?.map(|found| found.primary),
+            None => primary(group, name, caller).await?,
+        };
+        let cluster = cluster(caller).await?;
+        let settings = self.settings(api_addresses(&cluster));
+        let order = v1::CreateJoinTokenRequest {
+            role: v1::Role::Agent.into(),
+            name: name.clone(),
+            region: self.region.clone(),
+            group: group.clone(),
+            external: external.is_some(),
+            ..Default::default()
+        };
+        let (token, expire_time) = token(order, options, caller).await?;
+        let other = primary.as_ref().filter(|primary| *primary != name);
+        let mut notes = vec![match (other, external) {
+            (Some(primary), None) => format!("{name} joins group {group} as a standby of {primary}"),
+            (None, None) => format!("{name} joins group {group} as its primary"),
+            (Some(acting), Some(_)) => {
+                format!("{name} joins the external group {group} as a spare for {acting}")
+            }
+            (None, Some(_)) => format!("{name} joins the external group {group} as its acting agent"),
+        }];
+        let Some(server) = external else {
+            let is_primary = primary.as_ref() == Some(name);
+            let invitation = Invitation::new(settings, Role::Agent { token, is_primary });
+            return Ok(Invited { invitation, expire_time, notes });
+        };
+        if !server.unused.is_empty() {
+            notes.push(format!("the agent does not use the URL's {}", server.unused.join(", ")));
+        }
+        let mut invitation =
+            Invitation::new(settings, Role::ExternalAgent { token, server_ca: server.ca_pem.clone() });
+        let (cluster_id, group) = (cluster.cluster_id, group.clone());
+        invitation.optional_settings = toml! {
+            [external]
+            cluster_id = cluster_id
+            group = group
+        };
+        Ok(Invited { invitation, expire_time, notes })
+    }
+
+    /// The agent's configuration, without paths.
+    pub(crate) fn settings(&self, nodes: Vec<String>) -> Table {
+        let (name, host, http) = (self.name.clone(), self.host.clone(), self.http.clone());
+        let ip = self.bind.or_else(|| self.host.parse().ok());
+        let listen = ip.map_or("*".to_owned(), |ip| ip.to_string());
+        let mut settings = toml! {
+            name = name
+            [registry]
+            nodes = nodes
+            [http]
+            listen = http
+        };
+        let Some(server) = &self.external else {
+            let port = i64::from(self.port);
+            let allowed: Vec<String> = self.allow.iter().map(Cidr::to_string).collect();
+            settings.extend(toml! {
+                [postgres]
+                listen = listen
+                port = port
+                advertise_host = host
+                default_cidrs = allowed
+            });
+            if let Some((bin_dir, Some(postgres))) =
+                self.bin_dir.as_ref().zip(settings.get_mut("postgres").map(toml::Value::as_table_mut))
+            {
+                postgres.insert("bin_dir".to_owned(), bin_dir.display().to_string().into());
+            }
+            return settings;
+        };
+        settings.insert("external".to_owned(), server.settings.clone().into());
+        settings.extend(toml! {
+            [postgres]
+            mode = "external"
+            [transfer]
+            host = host
+            listen = listen
+        });
+        settings
+    }
+}
+
+/// Whether a new node needs the root.key that the cluster was created with.
+async fn needs_first_file(caller: &dyn Caller) -> Result<bool, Failure> {
+    Ok(caller.api()?.keys().list_keys(caller.ask(v1::ListKeysRequest {})).await?.into_inner().first_file)
+}
+
+async fn existing(group: &str, caller: &dyn Caller) -> Result<Option<v1::Group>, Failure> {
+    let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
+    match caller.api()?.groups().get_group(caller.ask(request)).await.map_err(Failure::from) {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        found => Ok(found?.into_inner().group),
+    }
+}
+
+/// The name of the group's primary, or `None` if `invited` will be the group's first primary.
+///
+/// This function waits until the primary has started PostgreSQL at least once, because a standby cannot join earlier.
+async fn primary(group: &str, invited: &str, caller: &dyn Caller) -> Result<Option<String>, Failure> {
+    let began = Instant::now();
+    loop {
+        let Some(found) = existing(group, caller).await? else {
+            return Ok(None);
+        };
+        if found.external.is_some() {
+            let why = format!("{group} is an external group");
+            let failure = Failure::new(Exit::Conflict, format!("{invited} was not invited"), why);
+            return Err(failure.fix("invite a spare agent with --external, or choose another --group"));
+        }
+        let mut members = found.members.iter();
+        if members.any(|member| member.name == found.primary && !member.postgres_version.is_empty()) {
+            return Ok(Some(found.primary));
+        }
+        if found.primary == invited {
+            return Ok(None);
+        }
+        if began.elapsed() > caller.timeout().unwrap_or(PRIMARY_TIMEOUT) {
+            let why = format!("the primary of {group}, {}, has never started", found.primary);
+            let failure = Failure::new(Exit::Conflict, format!("{invited} was not invited"), why);
+            return Err(failure.fix("start that agent first"));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn is_running(caller: &dyn Caller) -> Result<bool, Failure> {
+    caller.api()?;
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, cluster(caller)).await;
+    Ok(matches!(answer, Ok(Ok(_))))
+}
+
+async fn cluster(caller: &dyn Caller) -> Result<v1::GetClusterResponse, Failure> {
+    let stale = v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) };
+    let request = v1::GetClusterRequest { read: Some(stale), ..Default::default() };
+    Ok(caller.api()?.cluster().get_cluster(caller.ask(request)).await?.into_inner())
+}
+
+fn api_addresses(cluster: &v1::GetClusterResponse) -> Vec<String> {
+    let mut addresses: Vec<String> = cluster.nodes.iter().map(|node| node.api_address.clone()).collect();
+    addresses.retain(|address| !address.is_empty());
+    addresses.sort();
+    addresses.dedup();
+    addresses
+}
+
+/// Creates a join token. Also returns when it expires.
+async fn token(
+    mut order: v1::CreateJoinTokenRequest,
+    options: TokenOptions<'_>,
+    caller: &dyn Caller,
+) -> Result<(String, Option<prost_types::Timestamp>), Failure> {
+    order.request_id = (options.request_id)();
+    order.ttl = options.ttl.try_into().ok();
+    order.validate_only = options.is_dry_run;
+    let mut client = caller.api()?.access();
+    let made = client.create_join_token(caller.ask(order)).await?.into_inner();
+    Ok((made.token, made.expire_time))
+}
+
+pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}

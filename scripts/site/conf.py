@@ -39,7 +39,6 @@ html_css_files = ["reeve.css"]
 PAGE_LINK = re.compile(r"\]\(([^):#]+)\.md[)#]")
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=\))")
 INDEX = "docs/README"
-ALERT_POINTER = re.compile(r"docs/runbooks/(?!README$)[A-Z]\w*")
 
 
 def linked_pages(text: str, folder: str) -> list[str]:
@@ -58,7 +57,7 @@ def children(readme: str, text: str, pages: set[str]) -> list[str]:
     return [
         page
         for page in linked_pages(text, posixpath.dirname(readme))
-        if page not in (root_doc, INDEX) and not ALERT_POINTER.fullmatch(page) and parent(page, pages) == readme
+        if page not in (root_doc, INDEX) and parent(page, pages) == readme
     ]
 
 
@@ -86,13 +85,6 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
         source[0] += "".join(toctree(own, heading) for heading, own in sections(index, pages).items())
     elif name != INDEX and name.endswith("/README"):
         source[0] += toctree(children(name, source[0], pages))
-
-
-def hide_alert_pointer(_app: Sphinx, name: str, source: list[str]) -> None:
-    """Alerts link to runbooks/AlertName, which only points to a runbook. Keep it out of navigation and search."""
-    if ALERT_POINTER.fullmatch(name):
-        title = "" if source[0].startswith("# ") else f"# {posixpath.basename(name)}\n"
-        source[0] = f"---\norphan: true\nno-search: true\n---\n{title}{source[0]}"
 
 
 def link_folders_as_archives(app: Sphinx, name: str, source: list[str]) -> None:
@@ -123,7 +115,6 @@ def collapse_navigation(_app: Sphinx, _name: str, _template: str, context: dict[
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
-    app.connect("source-read", hide_alert_pointer)
     app.connect("source-read", link_folders_as_archives)
     # Before the theme's handler, which has the default priority of 500.
     app.connect("html-page-context", collapse_navigation, priority=400)

@@ -25,7 +25,6 @@ See [the error](runbooks/full.md#disk_full), [the code](../src/main.rs) and [its
 """,
     "docs/runbooks/README.md": "# Runbooks\n[Full](full.md)\n",
     "docs/runbooks/full.md": "# Full\n## DISK_FULL\nRun vacuum.\n",
-    "docs/runbooks/DiskLow.md": "A signpost to [the runbook](full.md).\n",
     "src/main.rs": "fn main() {}\n",
 }
 
@@ -67,13 +66,6 @@ class SiteTest(unittest.TestCase):
         self.assertEqual(self.read(file), PAGES["src/main.rs"])
         with zipfile.ZipFile(self.site / folder) as archive:
             self.assertEqual(archive.namelist(), ["src/main.rs"])
-
-    def test_an_alerts_address_is_served_but_is_not_in_navigation_or_search(self) -> None:
-        result = self.build()
-        self.assertEqual(result.returncode, 0, result.stderr)
-        self.assertRegex(self.read("docs/runbooks/DiskLow.html"), r'signpost to <a [^>]*href="full.html"')
-        self.assertNotIn("DiskLow", self.read("docs/runbooks/README.html"))
-        self.assertNotIn("signpost", self.read("searchindex.js"))
 
     def test_broken_links_and_unlisted_pages_fail_the_build(self) -> None:
         links = "[a](gone.md) [b](runbooks/full.md#no-heading) [c](#not-here) [d](../src/gone.rs) ![e](gone.png)"

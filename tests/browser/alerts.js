@@ -7,7 +7,6 @@ await run(async (page) => {
   await page.getByRole("link", { name: "QuotaReached" }).click();
   await heading(page, "A disk or a quota is filling up");
   await check(page, "runbook");
-  await page.getByRole("link", { name: "QuotaReached" }).first().click();
   await page.locator("h2:target", { hasText: "A tenant reaches its quota" }).waitFor();
 
   await page.setViewportSize(PHONE);

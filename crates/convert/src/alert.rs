@@ -32,7 +32,7 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         tenant_id: names.tenant.map(|id| id.to_string()).unwrap_or_default(),
         tenant_slug: names.slug.map(|slug| slug.to_string()).unwrap_or_default(),
         group: names.group.map(|name| name.to_string()).unwrap_or_default(),
-        runbook: format!("docs/runbooks/{}.md", from.kind.name()),
+        runbook: from.kind.runbook_path(),
         count: from.count,
     }
 }

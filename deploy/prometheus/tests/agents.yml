@@ -24,7 +24,7 @@ tests:
             exp_annotations:
               summary: Agent vn-2 of reeve-registry sends no heartbeats
               description: Its last heartbeat was 10m 0s ago. Operations on its tenants wait.
-              runbook_url: docs/runbooks/AgentSilent.md
+              runbook_url: docs/runbooks/agent-down.md#no-heartbeats
 
   # An agent is heard, two minutes late each time.
   - interval: 1m
@@ -45,7 +45,7 @@ tests:
             exp_annotations:
               summary: Agent vn-1 of reeve-registry sends no heartbeats
               description: Its last heartbeat was 2m 0s ago. Operations on its tenants wait.
-              runbook_url: docs/runbooks/AgentSilent.md
+              runbook_url: docs/runbooks/agent-down.md#no-heartbeats
 
   # An agent that is heard every half minute is not silent.
   - interval: 1m

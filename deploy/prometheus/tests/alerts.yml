@@ -27,7 +27,7 @@ tests:
             exp_annotations:
               summary: Alerts of stays are not reaching the webhook
               description: 3 alert state changes are waiting for delivery, and have paged no one.
-              runbook_url: docs/runbooks/AlertsUntold.md
+              runbook_url: docs/runbooks/alerts-not-delivered.md#the-alert-webhook-fails
 
   # One was refused for good; elsewhere some were only said again.
   - interval: 1m
@@ -51,7 +51,7 @@ tests:
             exp_annotations:
               summary: The webhook of odd rejected an alert
               description: It was skipped so that later alerts can be delivered. It paged no one.
-              runbook_url: docs/runbooks/AlertLeftOut.md
+              runbook_url: docs/runbooks/alerts-not-delivered.md#an-alert-was-skipped
       - eval_time: 75m
         alertname: AlertLeftOut
         exp_alerts: []

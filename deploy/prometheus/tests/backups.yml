@@ -21,7 +21,7 @@ tests:
             exp_annotations:
               summary: Store offsite of reeve-registry is more than 30 minutes behind its original
               description: "`reeve backup store ls` shows what is missing, and why."
-              runbook_url: docs/runbooks/BackupCopyBehind.md
+              runbook_url: docs/runbooks/backups-failing.md#the-second-copy
 
   - interval: 1m
     input_series:
@@ -49,7 +49,7 @@ tests:
             exp_annotations:
               summary: Backups of group vn-1 of reeve-registry are overdue
               description: "Tenants that have missed their scheduled backup: 2. `reeve alert ls` names the first."
-              runbook_url: docs/runbooks/BackupOverdue.md
+              runbook_url: docs/runbooks/backups-failing.md#tenant-backups
       - eval_time: 5m
         alertname: RestoreDrillFailed
         exp_alerts: []
@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: A restore drill failed in group vn-1 of reeve-registry
               description: "Tenants whose backup could not be restored: 1. `reeve alert ls` names the first."
-              runbook_url: docs/runbooks/RestoreDrillFailed.md
+              runbook_url: docs/runbooks/restore-failed.md#correct-the-cause
       - eval_time: 6m
         alertname: RestoreFailed
         exp_alerts:
@@ -74,7 +74,7 @@ tests:
             exp_annotations:
               summary: A restore failed in group vn-1 of reeve-registry
               description: "Tenants whose last restore failed: 1. `reeve alert ls` names the first."
-              runbook_url: docs/runbooks/RestoreFailed.md
+              runbook_url: docs/runbooks/restore-failed.md#correct-the-cause
       - eval_time: 11m
         alertname: RestoreFailed
         exp_alerts: []
@@ -121,7 +121,7 @@ tests:
             exp_annotations:
               summary: The WAL archive of group vn-1 of reeve-registry is not up to date
               description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
-              runbook_url: docs/runbooks/WalArchiveStalled.md
+              runbook_url: docs/runbooks/wal-archive.md#archiving-has-stalled
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -129,7 +129,7 @@ tests:
             exp_annotations:
               summary: The WAL archive of group vn-2 of reeve-registry is not up to date
               description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
-              runbook_url: docs/runbooks/WalArchiveStalled.md
+              runbook_url: docs/runbooks/wal-archive.md#archiving-has-stalled
       - eval_time: 45m
         alertname: WalArchiveStalled
         exp_alerts: []
@@ -149,7 +149,7 @@ tests:
             exp_annotations:
               summary: A base backup of group vn-1 of reeve-registry is damaged
               description: No new full base backup has finished yet. `reeve backup base ls` shows the details.
-              runbook_url: docs/runbooks/BaseBackupDamaged.md
+              runbook_url: docs/runbooks/wal-archive.md#a-base-backup-is-damaged
       - eval_time: 4m
         alertname: BaseBackupDamaged
         exp_alerts: []

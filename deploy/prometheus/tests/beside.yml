@@ -24,7 +24,7 @@ tests:
             exp_annotations:
               summary: PostgreSQL on vn-1:7413 is down
               description: It has not responded to its agent for a minute. Its tenants are down, unless another member of its group is the primary.
-              runbook_url: docs/runbooks/PostgresDown.md
+              runbook_url: docs/runbooks/postgresql-down.md#postgresql-stops-or-does-not-start
       - eval_time: 15m
         alertname: TenantsNotReady
         exp_alerts: []
@@ -48,7 +48,7 @@ tests:
             exp_annotations:
               summary: PostgreSQL on vn-1:7413 keeps restarting
               description: Its agent has started it 4 times within half an hour. Each time, all of its tenants lose their connections.
-              runbook_url: docs/runbooks/PostgresRestarts.md
+              runbook_url: docs/runbooks/postgresql-down.md#postgresql-stops-or-does-not-start
 
   # Two tenants of one instance are locked out, one of another for a moment only.
   - interval: 1m
@@ -79,7 +79,7 @@ tests:
             exp_annotations:
               summary: Logins to tenant databases on vn-1:7413 fail
               description: "Tenants whose login probe fails: 2. `reeve alert ls` names the first, and the series reeve_tenant_up has the ids of all."
-              runbook_url: docs/runbooks/TenantsNotReady.md
+              runbook_url: docs/runbooks/cannot-connect.md#a-tenant-is-not-ready
 
   # One instance fills up; another one is half full.
   - interval: 1m
@@ -106,7 +106,7 @@ tests:
             exp_annotations:
               summary: PostgreSQL on vn-1:7413 is running out of connections
               description: "90% of max_connections are in use. At the limit, new connections are refused."
-              runbook_url: docs/runbooks/ConnectionsNearLimit.md
+              runbook_url: docs/runbooks/cannot-connect.md#too-many-connections
 
   # One standby lacks much of the log, and one takes long; a third was behind for a moment.
   - interval: 1m
@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: Standby ward of vn-1:7413 is far behind
               description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
-              runbook_url: docs/runbooks/ReplicationLag.md
+              runbook_url: docs/runbooks/standby-down.md#replication-lag
           - exp_labels:
               severity: warning
               job: reeve-agent
@@ -145,7 +145,7 @@ tests:
             exp_annotations:
               summary: Standby attic of vn-2:7413 is far behind
               description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
-              runbook_url: docs/runbooks/ReplicationLag.md
+              runbook_url: docs/runbooks/standby-down.md#replication-lag
 
   # One agent hosts more tenants than it has series for.
   - interval: 1m
@@ -168,7 +168,7 @@ tests:
             exp_annotations:
               summary: Some tenants on vn-1:7413 have no metrics
               description: "Tenants without metrics: 3. Prometheus alerts do not cover them."
-              runbook_url: docs/runbooks/MetricsSeriesCapped.md
+              runbook_url: docs/runbooks/alerts-not-delivered.md#tenants-have-no-metrics
 
   # Rows grow old: one alert or the other, never both.
   - interval: 1m
@@ -189,7 +189,7 @@ tests:
             exp_annotations:
               summary: Vacuum on vn-1:7413 is not freezing old rows
               description: The transaction ID age is 400M. Autovacuum normally freezes rows at 200M.
-              runbook_url: docs/runbooks/TransactionIdsAging.md
+              runbook_url: docs/runbooks/vacuum-blocked.md#prevent-wraparound
       - eval_time: 25m
         alertname: TransactionIdsEnding
         exp_alerts: []
@@ -206,7 +206,7 @@ tests:
             exp_annotations:
               summary: PostgreSQL on vn-1:7413 is near transaction ID wraparound
               description: The transaction ID age is 1.6G. At about 2.1G, PostgreSQL refuses writes.
-              runbook_url: docs/runbooks/TransactionIdsEnding.md
+              runbook_url: docs/runbooks/vacuum-blocked.md#prevent-wraparound
 
   # An agent is cut off; what it has to report waits, and that is not said a second time.
   - interval: 1m
@@ -229,7 +229,7 @@ tests:
             exp_annotations:
               summary: Agent vn-1:7413 cannot reach the registry
               description: It has been disconnected for five minutes. Its tenants are still served, but their operations wait.
-              runbook_url: docs/runbooks/AgentCutOff.md
+              runbook_url: docs/runbooks/agent-down.md#no-heartbeats
       - eval_time: 30m
         alertname: AgentReportsWaiting
         exp_alerts: []
@@ -255,7 +255,7 @@ tests:
             exp_annotations:
               summary: The step reports of agent vn-1:7413 are not acknowledged
               description: "Reports unacknowledged for ten minutes: 2. Their operations do not advance."
-              runbook_url: docs/runbooks/AgentReportsWaiting.md
+              runbook_url: docs/runbooks/agent-down.md#reports-are-not-acknowledged
 
   # Records are not believed; a start of the agent counts from nothing again, and that is no news.
   - interval: 1m
@@ -278,7 +278,7 @@ tests:
             exp_annotations:
               summary: Agent vn-1:7413 cannot save its recovery records
               description: They failed verification or could not be written. A restore of the registry could miss recent changes.
-              runbook_url: docs/runbooks/AgentRecordsNotKept.md
+              runbook_url: docs/runbooks/agent-down.md#recovery-records-are-not-stored
       - eval_time: 45m
         alertname: AgentRecordsNotKept
         exp_alerts: []

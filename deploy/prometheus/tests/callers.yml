@@ -27,7 +27,7 @@ tests:
             exp_annotations:
               summary: Calls to reeve-registry fail
               description: "2% of all calls fail with a server error."
-              runbook_url: docs/runbooks/RegistryErrors.md
+              runbook_url: docs/runbooks/registry-slow.md#calls-fail
 
   # Every tenth call fails.
   - interval: 1m
@@ -49,14 +49,14 @@ tests:
             exp_annotations:
               summary: Many calls to reeve-registry fail
               description: "10% of all calls fail with a server error."
-              runbook_url: docs/runbooks/RegistryErrors.md
+              runbook_url: docs/runbooks/registry-slow.md#calls-fail
           - exp_labels:
               severity: warning
               job: reeve-registry
             exp_annotations:
               summary: Calls to reeve-registry fail
               description: "10% of all calls fail with a server error."
-              runbook_url: docs/runbooks/RegistryErrors.md
+              runbook_url: docs/runbooks/registry-slow.md#calls-fail
 
   # What the caller got wrong is no failure of the registry.
   - interval: 1m
@@ -96,7 +96,7 @@ tests:
             exp_annotations:
               summary: Many calls to reeve-registry fail authentication or authorization
               description: 20 calls per second fail with UNAUTHENTICATED or PERMISSION_DENIED.
-              runbook_url: docs/runbooks/AuthFailureBurst.md
+              runbook_url: docs/runbooks/cannot-connect.md#the-registry-rejects-many-calls
 
   # A program tries what it may not, six times a second.
   - interval: 1m

@@ -20,4 +20,4 @@ tests:
             exp_annotations:
               summary: The members of group vn-1 of reeve-registry may sort text differently
               description: "A standby may give wrong results. `reeve alert ls` shows each member's version."
-              runbook_url: docs/runbooks/CollationVersionsDiffer.md
+              runbook_url: docs/runbooks/data-damaged.md#collation-versions-differ

@@ -36,4 +36,4 @@ tests:
             exp_annotations:
               summary: A credential in late is overdue for rotation
               description: The oldest was published 11d 3h 59m 59s ago.
-              runbook_url: docs/runbooks/CredentialOverdue.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-password-is-overdue

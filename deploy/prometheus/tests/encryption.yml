@@ -20,4 +20,4 @@ tests:
             exp_annotations:
               summary: Group vn-1 of reeve-registry lacks the encryption at rest that is required of it
               description: "A member is neither encrypted nor attested. `reeve encryption status` shows which."
-              runbook_url: docs/runbooks/EncryptionMissing.md
+              runbook_url: docs/runbooks/data-exposed.md#encryption-is-missing

@@ -24,7 +24,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is filling up
               description: "14% is free."
-              runbook_url: docs/runbooks/RegistryDiskLow.md
+              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
 
   # A disk is nearly full.
   - interval: 1m
@@ -47,7 +47,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is nearly full
               description: "2% is free. A node that cannot write its log stops."
-              runbook_url: docs/runbooks/RegistryDiskLow.md
+              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is filling up
               description: "2% is free."
-              runbook_url: docs/runbooks/RegistryDiskLow.md
+              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
 
   # A disk has room.
   - interval: 1m
@@ -90,7 +90,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is full
               description: "The node serves reads but accepts no changes. If a majority of the nodes are full, all writes fail."
-              runbook_url: docs/runbooks/RegistryDiskFull.md
+              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
       - eval_time: 5m
         alertname: RegistryDiskSlow
         exp_alerts: []
@@ -104,7 +104,7 @@ tests:
             exp_annotations:
               summary: The disk of n2 is too slow for a leader
               description: "Log flushes take longer than disk.slow_flush_ms. Leadership moves to a node with a healthy disk, if there is one."
-              runbook_url: docs/runbooks/RegistryDiskSlow.md
+              runbook_url: docs/runbooks/registry-slow.md#a-slow-disk
       - eval_time: 15m
         alertname: RegistryDiskFull
         exp_alerts: []
@@ -137,7 +137,7 @@ tests:
             exp_annotations:
               summary: n1 cannot write a snapshot
               description: "Every attempt has failed for 15 minutes. The log keeps growing, and will eventually fill the disk."
-              runbook_url: docs/runbooks/RegistrySnapshotOwed.md
+              runbook_url: docs/runbooks/registry-node.md#snapshots-fail
       - eval_time: 40m
         alertname: RegistrySnapshotOwed
         exp_alerts: []
@@ -162,7 +162,7 @@ tests:
             exp_annotations:
               summary: The loop backups of n1 has crashed
               description: The node starts it again, but its work may not be done.
-              runbook_url: docs/runbooks/RegistryLoopFailing.md
+              runbook_url: docs/runbooks/registry-node.md#a-background-loop-crashes
 
   # One of three nodes has another state at the same revision.
   - interval: 1m
@@ -192,7 +192,7 @@ tests:
             exp_annotations:
               summary: The states of the nodes of reeve-registry have diverged
               description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
-              runbook_url: docs/runbooks/RegistryStateDiverged.md
+              runbook_url: docs/runbooks/registry-node.md#nodes-disagree
 
   # The odd one has ended, and those that remain are alike. One of them heard of it, and a day later it is over.
   - interval: 10m
@@ -222,7 +222,7 @@ tests:
             exp_annotations:
               summary: The states of the nodes of reeve-registry have diverged
               description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
-              runbook_url: docs/runbooks/RegistryStateDiverged.md
+              runbook_url: docs/runbooks/registry-node.md#nodes-disagree
       - eval_time: 26h
         alertname: RegistryStateDiverged
         exp_alerts: []
@@ -289,7 +289,7 @@ tests:
             exp_annotations:
               summary: Damaged data was found on the disk of n2
               description: Damage was found in its archive within the last day. The node's log names the file and offset.
-              runbook_url: docs/runbooks/RegistryDataDamaged.md
+              runbook_url: docs/runbooks/registry-node.md#damaged-files
       - eval_time: 26h
         alertname: RegistryDataDamaged
         exp_alerts: []
@@ -315,7 +315,7 @@ tests:
             exp_annotations:
               summary: An audit chain at n2 is broken
               description: An audit record in this node's archive is changed, missing or out of order.
-              runbook_url: docs/runbooks/AuditChainBroken.md
+              runbook_url: docs/runbooks/audit-damaged.md#a-nodes-audit-chain-is-broken
 
   # Every chain is whole.
   - interval: 1m
@@ -353,7 +353,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n1 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/AuditVerifyStale.md
+              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
 
   # Two nodes have started with a long history. One reads on; the other has stood still for two hours.
   - interval: 1m
@@ -377,7 +377,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n2 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/AuditVerifyStale.md
+              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
 
   # A node is started again every two hours, each time before its check has ended. Twice is no alarm.
   - interval: 1m
@@ -399,7 +399,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n1 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/AuditVerifyStale.md
+              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
 
   # The chains are checked twice a day.
   - interval: 1m
@@ -435,7 +435,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 expires soon
               description: The node certificate expires in 2d 22h 0m 0s.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
 
   # The issuing CA ends in forty days, which leaves time.
   - interval: 1m
@@ -458,7 +458,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 expires soon
               description: The issuer certificate expires in 39d 22h 0m 0s.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
 
   # A node's certificate ends in half a day.
   - interval: 1m
@@ -480,7 +480,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 is about to expire
               description: The node certificate expires in 12h 0m 0s. After that, it is rejected.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -489,7 +489,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 expires soon
               description: The node certificate expires in 12h 0m 0s.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
 
   # The issuing CA ends in ten days.
   - interval: 1m
@@ -512,7 +512,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 is about to expire
               description: The issuer certificate expires in 9d 22h 0m 0s. After that, it is rejected.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -521,7 +521,7 @@ tests:
             exp_annotations:
               summary: A certificate of n1 expires soon
               description: The issuer certificate expires in 9d 22h 0m 0s.
-              runbook_url: docs/runbooks/CertExpires.md
+              runbook_url: docs/runbooks/certificates-and-keys.md#a-certificate-expires
 
   # A node renews at half of its certificate's life.
   - interval: 1m
@@ -559,7 +559,7 @@ tests:
             exp_annotations:
               summary: The registry reeve-registry is not backed up
               description: No backup has been stored and verified for twice the backup interval, by default for two hours. `reeve status` shows the age and the cause.
-              runbook_url: docs/runbooks/RegistryBackupStale.md
+              runbook_url: docs/runbooks/backups-failing.md#registry-backups
 
   # Automatic backups: nothing changes for three hours, and then a change waits.
   - interval: 1m
@@ -583,7 +583,7 @@ tests:
             exp_annotations:
               summary: The registry reeve-registry is not backed up
               description: No backup has been stored and verified for twice the backup interval, by default for two hours. `reeve status` shows the age and the cause.
-              runbook_url: docs/runbooks/RegistryBackupStale.md
+              runbook_url: docs/runbooks/backups-failing.md#registry-backups
 
   # Nobody asked for backups.
   - interval: 1m
@@ -622,4 +622,4 @@ tests:
             exp_annotations:
               summary: The clock of node 3 of reeve-registry is wrong
               description: It differs by 1m 30s from the median of the voters' clocks.
-              runbook_url: docs/runbooks/RegistryClockOff.md
+              runbook_url: docs/runbooks/registry-node.md#a-wrong-clock

@@ -27,7 +27,7 @@ tests:
             exp_annotations:
               summary: Tenant isolation is broken in vn of reeve-registry
               description: "Open findings of rule F1: 2. A tenant's data may be exposed."
-              runbook_url: docs/runbooks/IsolationFindingCritical.md
+              runbook_url: docs/runbooks/data-exposed.md#an-isolation-finding
       - eval_time: 20m
         alertname: IsolationFindingCritical
         exp_alerts: []
@@ -58,7 +58,7 @@ tests:
             exp_annotations:
               summary: Tenant isolation is weakened in vn of reeve-registry
               description: "Open findings of rule F9 for five minutes: 1."
-              runbook_url: docs/runbooks/IsolationFindingWarning.md
+              runbook_url: docs/runbooks/data-exposed.md#an-isolation-finding
 
   # One agent's audit stands still; the other one's goes on, and a new leader begins to count anew.
   - interval: 1m
@@ -81,4 +81,4 @@ tests:
             exp_annotations:
               summary: The isolation check of agent vn-2 of reeve-registry is not completing
               description: It last completed 10m 0s ago. Isolation problems on that server would go unnoticed.
-              runbook_url: docs/runbooks/IsolationAuditStale.md
+              runbook_url: docs/runbooks/data-exposed.md#isolation-checks-have-stopped

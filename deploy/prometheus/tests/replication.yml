@@ -27,7 +27,7 @@ tests:
             exp_annotations:
               summary: Group vn-1 of reeve-registry has no primary
               description: Its tenants cannot write. `reeve group get vn-1` shows what the failover waits for.
-              runbook_url: docs/runbooks/GroupWithoutPrimary.md
+              runbook_url: docs/runbooks/postgresql-down.md#no-primary
       - eval_time: 15m
         alertname: StandbyDown
         exp_alerts: []
@@ -51,7 +51,7 @@ tests:
             exp_annotations:
               summary: The primary of group vn-1 of reeve-registry went back in time
               description: It is closed to its tenants. `reeve group get vn-1` shows what was found, and your choices.
-              runbook_url: docs/runbooks/ServerReverted.md
+              runbook_url: docs/runbooks/went-back-in-time.md#choose-how-to-continue
 
   # An automatic restart after an update raises nothing. One that waits does.
   - interval: 1m
@@ -72,7 +72,7 @@ tests:
             exp_annotations:
               summary: PostgreSQL of group vn-1 was updated and needs a restart
               description: Until then, PL/pgSQL and replication may fail to load.
-              runbook_url: docs/runbooks/RestartPending.md
+              runbook_url: docs/runbooks/postgresql-down.md#a-restart-is-pending
 
   # The only standby's host is lost, and later its slot. That is no critical alert.
   - interval: 1m
@@ -104,7 +104,7 @@ tests:
             exp_annotations:
               summary: Group vn-1 of reeve-registry cannot fail over
               description: If it loses its primary now, no standby is promoted automatically. A strict group without any standby also accepts no writes.
-              runbook_url: docs/runbooks/NoSafeStandby.md
+              runbook_url: docs/runbooks/standby-down.md#the-group-cannot-fail-over
       - eval_time: 12m
         alertname: StandbyDown
         exp_alerts:
@@ -116,7 +116,7 @@ tests:
             exp_annotations:
               summary: Standby vn-2 of group vn-1 does not stream
               description: It serves no reads and protects no commits.
-              runbook_url: docs/runbooks/StandbyDown.md
+              runbook_url: docs/runbooks/standby-down.md#a-standby-is-down
       - eval_time: 12m
         alertname: AgentSilent
         exp_alerts: []
@@ -134,7 +134,7 @@ tests:
             exp_annotations:
               summary: Standby vn-2 of group vn-1 has lost its replication slot
               description: The primary has removed WAL that it needs, so it must be cloned again.
-              runbook_url: docs/runbooks/ReplicationSlotLost.md
+              runbook_url: docs/runbooks/standby-down.md#replication-lag
 
   # A member that is being cloned runs no PostgreSQL.
   - interval: 1m

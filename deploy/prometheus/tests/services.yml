@@ -25,4 +25,4 @@ tests:
             exp_annotations:
               summary: Services of clinic get no updates from the registry
               description: The tenant cache of one instance was last confirmed 7m 0s ago. If no node responds, it stops serving all tenants at 15 minutes.
-              runbook_url: docs/runbooks/ClientsStale.md
+              runbook_url: docs/runbooks/cannot-connect.md#a-services-cache-is-stale

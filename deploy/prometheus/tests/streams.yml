@@ -29,7 +29,7 @@ tests:
             exp_annotations:
               summary: Change stream cdc_1 of group vn-1 has failed or stopped
               description: Its sink gets no changes, or none of some tables.
-              runbook_url: docs/runbooks/StreamDown.md
+              runbook_url: docs/runbooks/events-not-delivered.md#a-stream-is-down
       - eval_time: 15m
         alertname: StreamLagging
         exp_alerts:
@@ -41,4 +41,4 @@ tests:
             exp_annotations:
               summary: Change stream cdc_1 of group vn-1 is far behind
               description: Its sink's rows are out of date, and the primary keeps WAL for it.
-              runbook_url: docs/runbooks/StreamLagging.md
+              runbook_url: docs/runbooks/events-not-delivered.md#a-stream-is-behind

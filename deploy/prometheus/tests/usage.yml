@@ -21,7 +21,7 @@ tests:
             exp_annotations:
               summary: The wal disk on vn-1:7413 is running out of space
               description: It is below its minimum of free space, or will be full within a day.
-              runbook_url: docs/runbooks/DiskSpaceLow.md
+              runbook_url: docs/runbooks/disk-full.md#free-disk-space
       - eval_time: 19m
         alertname: DiskAlmostFull
         exp_alerts: []
@@ -32,7 +32,7 @@ tests:
             exp_annotations:
               summary: The wal disk on vn-1:7413 is about to be full
               description: It has under a quarter of its minimum of free space, or will be full within two hours.
-              runbook_url: docs/runbooks/DiskAlmostFull.md
+              runbook_url: docs/runbooks/disk-full.md#free-disk-space
 
   # It would be full in ten hours. That counts once half of it is used.
   - interval: 1m
@@ -68,4 +68,4 @@ tests:
             exp_annotations:
               summary: Tenant t_1 has a long transaction on vn-1:7413
               description: It has been open for 32m 0s. It holds locks, and keeps vacuum from removing rows. `reeve tenant activity t_1` shows its session.
-              runbook_url: docs/runbooks/LongTransaction.md
+              runbook_url: docs/runbooks/vacuum-blocked.md#end-a-long-transaction

@@ -22,4 +22,4 @@ tests:
             exp_annotations:
               summary: Lifecycle events of reeve-registry do not reach webhook billing
               description: "It has been failing for 5 minutes, or has missed events. `reeve webhook ls` shows why."
-              runbook_url: docs/runbooks/WebhookFailing.md
+              runbook_url: docs/runbooks/events-not-delivered.md#a-webhook-fails

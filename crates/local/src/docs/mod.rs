@@ -13,27 +13,33 @@ pub use self::config_keys::check_config_keys;
 
 /// Reads a page, given by its path below `docs/`.
 pub fn read(page: &str) -> Result<String> {
-    fs::read_to_string(path(page)).with_context(|| format!("cannot read docs/{page}"))
+    fs::read_to_string(root().join("docs").join(page)).with_context(|| format!("cannot read docs/{page}"))
 }
 
 /// Fails if the output of `generate` differs from the page. With `UPDATE=1`, writes that output to the page instead.
 pub fn check(page: &str, generate: impl FnOnce(&str) -> Result<String>) -> Result<()> {
-    // Lock the page, because tests of several crates update different parts of it at the same time.
-    let lock = File::open(path(page)).with_context(|| format!("cannot open docs/{page}"))?;
+    check_file(&format!("docs/{page}"), generate)
+}
+
+/// Like `check`, for any file. `file` is its path from the repository's root.
+pub fn check_file(file: &str, generate: impl FnOnce(&str) -> Result<String>) -> Result<()> {
+    let path = root().join(file);
+    // Lock the file, because tests of several crates update different parts of it at the same time.
+    let lock = File::open(&path).with_context(|| format!("cannot open {file}"))?;
     lock.lock()?;
-    let current = read(page)?;
-    let expected = generate(&current).with_context(|| format!("docs/{page}"))?;
+    let current = fs::read_to_string(&path).with_context(|| format!("cannot read {file}"))?;
+    let expected = generate(&current).with_context(|| file.to_owned())?;
     if current == expected {
         return Ok(());
     }
     if std::env::var_os("UPDATE").is_some() {
-        return Ok(fs::write(path(page), expected)?);
+        return Ok(fs::write(&path, expected)?);
     }
     let missing = lines_only_in(&expected, &current);
     let extra = lines_only_in(&current, &expected);
     bail!(
-        "docs/{page} differs from the code; run this test with UPDATE=1 to rewrite it.\n\
-         The code has {missing:#?}\nThe page has {extra:#?}"
+        "{file} differs from the code; run this test with UPDATE=1 to rewrite it.\n\
+         The code has {missing:#?}\nThe file has {extra:#?}"
     )
 }
 
@@ -59,8 +65,8 @@ pub fn with_rows(text: &str, heading: &str, rows: impl IntoIterator<Item = Strin
     Ok([before, &rows, after].concat().join("\n") + "\n")
 }
 
-fn path(page: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn first_cell(row: &str) -> Option<&str> {

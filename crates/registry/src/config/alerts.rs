@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use reeve_domain::monitoring::alert::Kind;
 use reeve_storage::http_client::is_loopback;
 use serde::{Deserialize, Serialize};
 use url::Url;
@@ -21,8 +22,8 @@ pub struct Alerts {
     pub token_file: PathBuf,
     /// How long a delivery may make no progress before it is aborted and retried, 100 ms to 60 s.
     pub patience_ms: u64,
-    /// The URL of a folder that has a runbook page `NAME.md` for each alert. Empty: alerts link to the console's
-    /// runbooks, or to the path `docs/runbooks/NAME.md` if there is no console.
+    /// The URL of a copy of the folder `docs/runbooks`. An alert's link is this URL and `/PAGE.md#SECTION`. Empty:
+    /// alerts link to the console's runbooks, or to a path in `docs/runbooks` if there is no console.
     pub runbooks: String,
     /// Whether notifications name tenants by their slugs. If `false`, they contain only the tenants' ids.
     pub tenant_slugs: bool,
@@ -101,11 +102,11 @@ impl Alerts {
         settings
     }
 
-    /// The URL or path of an alert kind's runbook.
-    pub fn runbook(&self, kind: &str) -> String {
+    /// The URL or path of an alert's section in its runbook.
+    pub fn runbook(&self, kind: Kind) -> String {
         match self.runbooks.trim_end_matches('/') {
-            "" => format!("docs/runbooks/{kind}.md"),
-            folder => format!("{folder}/{kind}.md"),
+            "" => kind.runbook_path(),
+            folder => format!("{folder}/{}", kind.declaration().runbook),
         }
     }
 }

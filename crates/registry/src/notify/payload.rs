@@ -50,9 +50,8 @@ struct PayloadAlert {
 /// Receivers use `groupKey` to combine alerts, and may resolve a whole Alertmanager group at once. The key includes
 /// every label, so that each alert has its own key and resolves separately.
 pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
-    let kind = alert.kind.name();
     let labels = LabelMap::from([
-        ("alertname", kind.to_owned()),
+        ("alertname", alert.kind.name().to_owned()),
         ("cluster", state.cluster.name.clone()),
         ("severity", alert.kind.severity().as_str().to_owned()),
         ("subject", alert.subject.clone()),
@@ -64,7 +63,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let mut annotations = LabelMap::from([
         ("summary", alert.message(&names)),
         ("description", alert.detail.clone()),
-        ("runbook_url", settings.runbook(kind)),
+        ("runbook_url", settings.runbook(alert.kind)),
     ]);
     // These are annotations and not labels, because they may change while the alert is open. Receivers identify an
     // alert by its labels.

@@ -44,8 +44,9 @@ fn report(state: &mut State, raised: Vec<RaisedAlert>, resolved: Vec<reeve_domai
 #[test]
 fn a_notification_has_alertmanagers_format() {
     let mut state = with(1);
-    let named = "docs/runbooks/TenantsNotReady.md";
-    let kept = "https://wiki.example/reeve/TenantsNotReady.md";
+    let section = Kind::TenantsNotReady.declaration().runbook;
+    let named = format!("docs/runbooks/{section}");
+    let kept = format!("https://wiki.example/reeve/{section}");
     for (status, ends, runbooks, runbook) in [
         ("firing", "0001-01-01T00:00:00Z", "", named),
         ("resolved", "2026-09-21T14:13:20Z", "https://wiki.example/reeve/", kept),
@@ -94,13 +95,14 @@ fn a_notification_has_alertmanagers_format() {
 
 #[test]
 fn runbook_links_point_to_the_console_unless_configured() {
-    for (runbooks, console, expected) in [
-        ("", None, "docs/runbooks/Test.md"),
-        ("", Some("https://reeve.example"), "https://reeve.example/runbooks/Test.md"),
-        ("https://wiki.example", Some("https://reeve.example"), "https://wiki.example/Test.md"),
+    for (runbooks, console, folder) in [
+        ("", None, "docs/runbooks"),
+        ("", Some("https://reeve.example"), "https://reeve.example/runbooks"),
+        ("https://wiki.example", Some("https://reeve.example"), "https://wiki.example"),
     ] {
         let settings = Alerts { runbooks: runbooks.to_owned(), ..Alerts::default() };
-        assert_eq!(settings.with_console(console.map(str::to_owned)).runbook("Test"), expected);
+        let expected = format!("{folder}/{}", Kind::Test.declaration().runbook);
+        assert_eq!(settings.with_console(console.map(str::to_owned)).runbook(Kind::Test), expected);
     }
 }
 

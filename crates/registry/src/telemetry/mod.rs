@@ -22,6 +22,8 @@ mod streams;
 mod webhooks;
 
 #[cfg(test)]
+mod alert_tests;
+#[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reeve_domain::Revision;
-use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert::{Declaration, Program};
 use reeve_local::docs;
 
 use super::{BackupFailure, Metrics, disk};
@@ -21,61 +21,17 @@ fn the_metrics_reference_lists_every_metric() {
 
 #[test]
 fn alert_rules_use_only_metrics_that_exist() {
-    let all = [(OF_NODES, exported(), 20), (OF_AGENTS, agents(), 6), (OF_CLIENTS, clients(), 0)];
-    for (path, exported, fewer) in all {
-        let referenced = names_with_prefix(&read(path), "reeve_");
+    let all =
+        [(Program::Registry, exported(), 20), (Program::Agent, agents(), 6), (Program::Client, clients(), 0)];
+    for (program, exported, fewer) in all {
+        let rules =
+            Declaration::all().flat_map(|alert| alert.prometheus).filter(|rule| rule.program == program);
+        let texts: Vec<&str> = rules.flat_map(|rule| [rule.expr, rule.summary, rule.description]).collect();
+        let referenced = names_with_prefix(&texts.join(" "), "reeve_");
         let unknown: Vec<_> = referenced.iter().filter(|name| !exported.contains(*name)).collect();
-        assert!(unknown.is_empty(), "{path} uses {unknown:?}, which no program exports");
+        assert!(unknown.is_empty(), "rules use {unknown:?}, which {program:?} does not export");
         assert!(referenced.len() > fewer, "only {referenced:?} were found");
     }
-}
-
-#[test]
-fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
-    let rules = rules();
-    let ruled = after(&rules, "- alert: ");
-    // Combine the alerts in the Prometheus rules with the alerts that the registry raises itself. Some alerts are in
-    // both sets.
-    let own = Kind::ALL.iter().map(|kind| kind.name().to_owned());
-    let alerts: BTreeSet<String> = ruled.iter().cloned().chain(own).collect();
-    let index = read("docs/runbooks/README.md");
-    let mut expected = alerts.clone();
-    for alert in &alerts {
-        let (symptom, anchor) = runbook_of(alert);
-        let page = read(&format!("docs/runbooks/{symptom}.md"));
-        // The console's tests check that the anchor is a heading.
-        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == alert.as_str());
-        let severity = kind.map_or("", |kind| kind.severity().as_str());
-        let row = format!("\n| [{alert}](#{anchor}) | {severity}");
-        for part in [row.as_str(), "## Diagnosis", "## Resolved when"] {
-            assert!(page.contains(part), "docs/runbooks/{symptom}.md lacks {part:?}");
-        }
-        let entry = format!("[{alert}]({symptom}.md#{anchor})");
-        assert!(index.contains(&entry), "docs/runbooks/README.md lacks {entry}");
-        expected.insert(symptom);
-    }
-    let urls: BTreeSet<String> = after(&rules, "runbook_url: ");
-    let wanted = ruled.iter().map(|alert| format!("docs/runbooks/{alert}.md"));
-    assert_eq!(urls, wanted.collect());
-
-    let pages: BTreeSet<String> = names("docs/runbooks", ".md").filter(|name| name != "README").collect();
-    assert_eq!(
-        pages, expected,
-        "every alert and symptom must have a runbook page, and no other page may exist"
-    );
-}
-
-/// Each alert has a stub page that links to a section of a runbook. Returns that runbook's name and the section's
-/// anchor.
-fn runbook_of(alert: &str) -> (String, String) {
-    let page = read(&format!("docs/runbooks/{alert}.md"));
-    let (symptom, anchor) = page
-        .strip_prefix(&format!("# {alert}\nSee ["))
-        .and_then(|rest| rest.strip_suffix(").\n"))
-        .and_then(|rest| rest.split_once("]("))
-        .and_then(|(_, target)| target.split_once(".md#"))
-        .unwrap_or_else(|| panic!("docs/runbooks/{alert}.md must be a title and one link"));
-    (symptom.to_owned(), anchor.to_owned())
 }
 
 #[test]
@@ -98,32 +54,6 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
             );
         }
     }
-}
-
-#[test]
-fn every_alert_rule_has_a_firing_and_a_silent_test() {
-    let alerts = after(&rules(), "- alert: ");
-    let (mut fires, mut silent) = (BTreeSet::new(), BTreeSet::new());
-    for name in names("deploy/prometheus/tests", ".yml") {
-        let text = read(&format!("deploy/prometheus/tests/{name}.yml"));
-        for case in text.split("alertname: ").skip(1) {
-            let alert = case.lines().next().unwrap_or_default().trim().to_owned();
-            match case.contains("exp_alerts: []") {
-                true => silent.insert(alert),
-                false => fires.insert(alert),
-            };
-        }
-    }
-    assert_eq!(fires, alerts, "every alert needs a test in which it fires");
-    assert_eq!(silent, alerts, "every alert needs a test in which it does not fire");
-}
-
-const OF_NODES: &str = "deploy/prometheus/reeve-registry.rules.yml";
-const OF_AGENTS: &str = "deploy/prometheus/reeve-agent.rules.yml";
-const OF_CLIENTS: &str = "deploy/prometheus/reeve-client.rules.yml";
-
-fn rules() -> String {
-    [OF_NODES, OF_AGENTS, OF_CLIENTS].map(read).concat()
 }
 
 /// The agent's metrics, from the reference page. A test in the agent keeps that list current.
@@ -317,22 +247,16 @@ fn names_with_prefix(text: &str, begin: &str) -> BTreeSet<String> {
     all.filter(|name| name.starts_with(begin)).map(str::to_owned).collect()
 }
 
-/// The rest of each line that starts with `begin`.
-fn after(text: &str, begin: &str) -> BTreeSet<String> {
-    let lines = text.lines().filter_map(|line| line.trim().strip_prefix(begin));
-    lines.map(|rest| rest.trim().to_owned()).collect()
-}
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn read(path: &str) -> String {
+pub(super) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// The names of a folder's files that have this suffix, without the suffix.
-fn names(folder: &str, end: &'static str) -> impl Iterator<Item = String> {
+pub(super) fn names(folder: &str, end: &'static str) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(root().join(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     entries.filter_map(move |entry| {
         let name = entry.unwrap().file_name().into_string().unwrap();

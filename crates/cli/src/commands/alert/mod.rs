@@ -29,7 +29,7 @@ enum Verb {
 /// List open alerts, most severe first
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind of alert has a runbook that says what to do: docs/runbooks/KIND.md, or /runbooks/KIND in the console."
+    after_help = "Examples:\n  reeve alert ls\n  reeve alert ls --all\n  reeve alert ls --tenant cho-ray\n  reeve alert ls -o json\n\nSENT shows whether the webhook was notified. Each kind of alert has a runbook that says what to do: `reeve explain KIND` prints its path."
 )]
 struct LsArgs {
     /// Include recently resolved alerts

@@ -1,9 +1,11 @@
 //! Checks one node's name resolution, port, certificate, API access, clock and version.
 
 use std::io::{Error, ErrorKind};
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, grpc::Api, v1};
+use reeve_domain::monitoring::alert::PrometheusAlert;
 use reeve_pki::{ExpectedNode, connector};
 use rustls::CertificateError as Bad;
 use tokio::io::AsyncReadExt;
@@ -124,10 +126,13 @@ fn of_tls(error: &Error) -> Option<&rustls::Error> {
 
 /// Returns a description of a handshake error, and its fix.
 fn story(error: &Error) -> (String, &'static str) {
+    static CLOCK: LazyLock<String> = LazyLock::new(|| {
+        let runbook = PrometheusAlert::CertExpires.runbook_path();
+        format!("check both clocks; if they are right, renew the node's certificate ({runbook})")
+    });
     let is_late = error.kind() == ErrorKind::TimedOut;
     let no_tls = "check that this is a node's API port, and that no proxy interferes with TLS";
-    let clock =
-        "check both clocks; if they are right, renew the node's certificate (docs/runbooks/CertExpires.md)";
+    let clock = CLOCK.as_str();
     let other = "the node may belong to another cluster; if so, use that cluster's certificate files";
     match of_tls(error) {
         Some(rustls::Error::InvalidCertificate(bad)) => match bad {

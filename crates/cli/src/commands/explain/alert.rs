@@ -1,10 +1,11 @@
-//! Explains an alert by looking up its name in the index of the runbooks.
+//! Explains an alert with its symptom and its runbook's section.
 
+use reeve_domain::monitoring::alert::Declaration;
 use serde::Serialize;
 
 use crate::output::{Page, Show, pairs};
 
-/// The index of the runbooks. Its table has rows such as `| [SYMPTOM](PAGE) | [ALERT](PAGE#SECTION), … |`.
+/// The index of the runbooks. A runbook's first row in the table begins with `| [SYMPTOM](PAGE) |`.
 const INDEX: &str = include_str!("../../../../../docs/runbooks/README.md");
 
 #[derive(Debug, Serialize)]
@@ -16,12 +17,10 @@ pub(super) struct Alert {
 
 /// Looks up an alert by name, ignoring case.
 pub(super) fn find(name: &str) -> Option<Alert> {
-    INDEX.lines().filter(|line| line.starts_with("| [")).find_map(|row| {
-        let mut links = row.split('[').filter_map(|link| link.split_once(')')?.0.split_once("]("));
-        let (symptom, _) = links.next()?;
-        let (alert, page) = links.find(|(alert, _)| alert.eq_ignore_ascii_case(name))?;
-        Some(Alert { alert, symptom, runbook: format!("docs/runbooks/{page}") })
-    })
+    let alert = Declaration::find(name)?;
+    let target = format!("]({})", alert.runbook_page());
+    let (symptom, _) = INDEX.lines().find_map(|row| row.strip_prefix("| [")?.split_once(&target))?;
+    Some(Alert { alert: alert.name, symptom, runbook: alert.runbook_path() })
 }
 
 impl Show for Alert {
@@ -41,13 +40,11 @@ impl Show for Alert {
 
 #[cfg(test)]
 mod tests {
-    use reeve_domain::monitoring::alert::Kind;
-
     use super::*;
 
     #[test]
     fn alerts_of_the_registry_and_of_prometheus_are_explained() {
-        for name in Kind::ALL.map(Kind::name).into_iter().chain(["RegistryNoLeader"]) {
+        for name in Declaration::all().map(|alert| alert.name) {
             assert_eq!(find(&name.to_uppercase()).map(|found| found.alert), Some(name));
         }
         let found = find("AgentSilent").unwrap();

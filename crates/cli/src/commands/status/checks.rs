@@ -78,7 +78,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
     if alert.acknowledgement.is_some() {
         what.push_str(" (acknowledged)");
     }
-    let fix = format!("see `reeve alert get {}` and docs/runbooks/{}.md", alert.id, alert.kind);
+    let fix = format!("see `reeve alert get {}` and {}", alert.id, alert.runbook);
     finding(level, what, fix)
 }
 

@@ -1,276 +1,712 @@
-//! The kinds of alert. Each kind has one severity. It also has a documentation page, which is named after the kind and
-//! links to the runbook.
+//! Declares the alerts that the registry raises. Many of them also have a Prometheus rule.
 
 use serde::{Deserialize, Serialize};
 
+use super::declaration::{Declaration, HOUR, MINUTE, Program, PrometheusRule, SECOND};
 use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::tenant::isolation::Severity;
 
-/// The kind of problem that an alert reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Kind {
-    /// An agent sends no heartbeats.
-    AgentSilent,
-    /// An instance's PostgreSQL does not answer its agent.
-    PostgresDown,
-    /// The login probes of active tenants fail.
-    TenantsNotReady,
-    /// A role can read or write another tenant's data.
-    IsolationFindingCritical,
-    /// Tenants are isolated by two layers of protection, and one of those layers is weaker than it should be.
-    IsolationFindingWarning,
-    /// Isolation checks have not run recently.
-    IsolationAuditStale,
-    /// PostgreSQL is about to refuse writes to prevent transaction id wraparound.
-    TransactionIdsEnding,
-    /// Vacuum does not freeze old rows as fast as transaction ids are used.
-    TransactionIdsAging,
-    /// Operations are stuck, and need an operator.
-    OperationStuck,
-    /// Credentials are older than the rotation schedule allows.
-    CredentialOverdue,
-    /// An operator is testing alert delivery.
-    Test,
-    /// A group has no primary, because its election has not ended.
-    GroupWithoutPrimary,
-    /// A group could not fail over automatically if it lost its primary.
-    NoSafeStandby,
-    /// A standby's agent or PostgreSQL does not answer.
-    StandbyDown,
-    /// A region has database servers and no backup store.
-    BackupStoreMissing,
-    /// Tenants have missed their scheduled backups.
-    BackupOverdue,
-    /// A backup could not be restored in a drill.
-    RestoreDrillFailed,
-    /// A rollout was paused by failures, or makes no progress.
-    RolloutStuck,
-    /// A disk of a member or of a backup store is low on space, or will be full within a day.
-    DiskSpaceLow,
-    /// A disk has almost no space left, or will be full within two hours.
-    DiskAlmostFull,
-    /// Tenants have used four fifths of their quotas.
-    QuotaNearLimit,
-    /// Tenants have reached their quotas.
-    QuotaReached,
-    /// A server or a tenant uses nine tenths of its connections.
-    ConnectionsNearLimit,
-    /// A transaction has been open for half an hour.
-    LongTransaction,
-    /// Tenants' schemas differ from the schemas that their migrations should have produced.
-    SchemaDrift,
-    /// Change streams are far behind their databases.
-    StreamLagging,
-    /// Change streams are not sending although they should be.
-    StreamDown,
-    /// A group cannot archive its WAL or take a base backup.
-    WalArchiveStalled,
-    /// A WAL archive has a gap.
-    WalSegmentMissing,
-    /// Audit records have not been signed for two checkpoint intervals.
-    AuditCheckpointOverdue,
-    /// A group's members have different versions of ICU or libc.
-    CollationVersionsDiffer,
-    /// A group must be encrypted at rest, but one member's encryption was neither detected nor attested.
-    EncryptionMissing,
-    /// A restore, an undelete or a recovery failed.
-    RestoreFailed,
-    /// PostgreSQL's logging settings were changed on a member, or a change to a database was not logged.
-    AuditLoggingChanged,
-    /// Some of a member's audit records were lost.
-    AuditLogGap,
-    /// A member's agent is running but sends no audit reports.
-    AuditLogSilent,
-    /// A member's audit records do not reach the audit store.
-    AuditRecordsNotStored,
-    /// Audit records do not reach the SIEM.
-    AuditForwardingStalled,
-    /// A store's copy is not up to date.
-    BackupCopyBehind,
-    /// PostgreSQL's programs were replaced, but the server has not been restarted.
-    RestartPending,
-    /// A key change does not complete, or a scheduled key rotation does not begin.
-    KeyChangeStalled,
-    /// A webhook keeps failing, or has missed events.
-    WebhookFailing,
-    /// Databases on a member have damaged pages, tables or indexes.
-    DataDamaged,
-    /// Databases on a member have had no integrity check for twice the scheduled interval.
-    IntegrityCheckOverdue,
-    /// A running node cannot decrypt the key ring with its key provider.
-    KeyProviderFailing,
-    /// Signed audit records are missing from the audit stores, or were changed.
-    AuditStoreDamaged,
-    /// The scheduled verification cannot read an audit store, or does not finish.
-    AuditStoreNotVerified,
-    /// The agent that is in charge of an external group cannot use the group's server.
-    ExternalServerUnusable,
-    /// A spare agent of an external group would be unable to take over if it were needed.
-    SpareAgentDown,
-    /// Online moves do not catch up with their source, or cannot switch to their target.
-    MoveStalled,
-    /// A person has opened psql as superuser on a member.
-    EmergencyAccess,
-    /// A primary's WAL position has moved backwards, so its data was reverted to an earlier state. Tenants cannot
-    /// connect to it.
-    ServerReverted,
-    /// A group's server or WAL archive has a tenant database that the restored registry does not know.
-    UnknownDatabase,
-    /// A base backup is damaged, and no full base backup has been taken since.
-    BaseBackupDamaged,
-    /// A sequence has used three quarters of its values, or of the values that fit into its column.
-    SequenceNearLimit,
-    /// A sequence has almost no value left.
-    SequenceEnding,
-    /// Tenants' statements keep failing with errors that a healthy application does not get, such as a missing column.
-    ApplicationErrors,
-    /// Tenants' sessions have waited a minute for a lock.
-    LongLockWait,
-    /// An old snapshot, a replication slot or a prepared transaction keeps vacuum from removing rows.
-    VacuumBlocked,
-    /// A replication slot that Reeve did not create has no consumer, and retains much WAL.
-    ReplicationSlotInactive,
-    /// Inserts keep violating a unique key that a sequence fills.
-    SequenceBehind,
-    /// A background loop of the registry's leader has panicked or ended.
-    RegistryLoopFailing,
+/// Defines `Kind`, with one variant for each declaration.
+macro_rules! kinds {
+    ($($name:ident {
+        when: $when:literal,
+        runbook: $runbook:literal,
+        prometheus: $prometheus:expr,
+    })*) => {
+        /// An alert that the registry raises. State stores a kind by its name.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Kind {
+            $(#[doc = $when] $name,)*
+        }
+
+        impl Kind {
+            /// Every kind.
+            pub const ALL: [Kind; [$(Kind::$name),*].len()] = [$(Kind::$name),*];
+
+            /// The kind's name, condition, runbook and Prometheus rules.
+            pub fn declaration(self) -> Declaration {
+                match self {
+                    $(Kind::$name => {
+                        const DECLARATION: Declaration = Declaration {
+                            name: stringify!($name),
+                            when: $when,
+                            runbook: $runbook,
+                            kind: Some(Kind::$name),
+                            prometheus: $prometheus,
+                        };
+                        DECLARATION
+                    })*
+                }
+            }
+        }
+    };
 }
 
 impl Kind {
-    /// Every kind, the most severe first.
-    pub const ALL: [Kind; 62] = [
-        Kind::GroupWithoutPrimary,
-        Kind::ServerReverted,
-        Kind::AgentSilent,
-        Kind::PostgresDown,
-        Kind::ExternalServerUnusable,
-        Kind::TenantsNotReady,
-        Kind::DataDamaged,
-        Kind::KeyProviderFailing,
-        Kind::RegistryLoopFailing,
-        Kind::IsolationFindingCritical,
-        Kind::IsolationAuditStale,
-        Kind::AuditLoggingChanged,
-        Kind::AuditLogGap,
-        Kind::AuditStoreDamaged,
-        Kind::TransactionIdsEnding,
-        Kind::DiskAlmostFull,
-        Kind::QuotaReached,
-        Kind::SequenceEnding,
-        Kind::BackupOverdue,
-        Kind::RestoreFailed,
-        Kind::RestoreDrillFailed,
-        Kind::WalArchiveStalled,
-        Kind::BaseBackupDamaged,
-        Kind::WalSegmentMissing,
-        Kind::BackupStoreMissing,
-        Kind::BackupCopyBehind,
-        Kind::ApplicationErrors,
-        Kind::SequenceBehind,
-        Kind::NoSafeStandby,
-        Kind::StandbyDown,
-        Kind::SpareAgentDown,
-        Kind::RestartPending,
-        Kind::IsolationFindingWarning,
-        Kind::UnknownDatabase,
-        Kind::EmergencyAccess,
-        Kind::AuditLogSilent,
-        Kind::AuditRecordsNotStored,
-        Kind::AuditForwardingStalled,
-        Kind::EncryptionMissing,
-        Kind::CollationVersionsDiffer,
-        Kind::IntegrityCheckOverdue,
-        Kind::TransactionIdsAging,
-        Kind::DiskSpaceLow,
-        Kind::QuotaNearLimit,
-        Kind::SequenceNearLimit,
-        Kind::ConnectionsNearLimit,
-        Kind::LongLockWait,
-        Kind::LongTransaction,
-        Kind::VacuumBlocked,
-        Kind::ReplicationSlotInactive,
-        Kind::OperationStuck,
-        Kind::MoveStalled,
-        Kind::StreamDown,
-        Kind::StreamLagging,
-        Kind::RolloutStuck,
-        Kind::WebhookFailing,
-        Kind::SchemaDrift,
-        Kind::CredentialOverdue,
-        Kind::AuditCheckpointOverdue,
-        Kind::AuditStoreNotVerified,
-        Kind::KeyChangeStalled,
-        Kind::Test,
-    ];
-
     /// The kind's name in the API, in the CLI and in runbooks.
     pub fn name(self) -> &'static str {
-        match self {
-            Kind::AgentSilent => "AgentSilent",
-            Kind::PostgresDown => "PostgresDown",
-            Kind::TenantsNotReady => "TenantsNotReady",
-            Kind::IsolationFindingCritical => "IsolationFindingCritical",
-            Kind::IsolationFindingWarning => "IsolationFindingWarning",
-            Kind::IsolationAuditStale => "IsolationAuditStale",
-            Kind::TransactionIdsEnding => "TransactionIdsEnding",
-            Kind::TransactionIdsAging => "TransactionIdsAging",
-            Kind::OperationStuck => "OperationStuck",
-            Kind::CredentialOverdue => "CredentialOverdue",
-            Kind::KeyChangeStalled => "KeyChangeStalled",
-            Kind::KeyProviderFailing => "KeyProviderFailing",
-            Kind::RegistryLoopFailing => "RegistryLoopFailing",
-            Kind::AuditStoreDamaged => "AuditStoreDamaged",
-            Kind::AuditStoreNotVerified => "AuditStoreNotVerified",
-            Kind::ExternalServerUnusable => "ExternalServerUnusable",
-            Kind::SpareAgentDown => "SpareAgentDown",
-            Kind::MoveStalled => "MoveStalled",
-            Kind::UnknownDatabase => "UnknownDatabase",
-            Kind::Test => "Test",
-            Kind::ApplicationErrors => "ApplicationErrors",
-            Kind::DataDamaged => "DataDamaged",
-            Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
-            Kind::DiskSpaceLow => "DiskSpaceLow",
-            Kind::DiskAlmostFull => "DiskAlmostFull",
-            Kind::QuotaNearLimit => "QuotaNearLimit",
-            Kind::QuotaReached => "QuotaReached",
-            Kind::SequenceNearLimit => "SequenceNearLimit",
-            Kind::SequenceEnding => "SequenceEnding",
-            Kind::SequenceBehind => "SequenceBehind",
-            Kind::ConnectionsNearLimit => "ConnectionsNearLimit",
-            Kind::LongTransaction => "LongTransaction",
-            Kind::LongLockWait => "LongLockWait",
-            Kind::VacuumBlocked => "VacuumBlocked",
-            Kind::ReplicationSlotInactive => "ReplicationSlotInactive",
-            Kind::AuditLoggingChanged => "AuditLoggingChanged",
-            Kind::AuditLogGap => "AuditLogGap",
-            Kind::EmergencyAccess => "EmergencyAccess",
-            Kind::AuditLogSilent => "AuditLogSilent",
-            Kind::AuditRecordsNotStored => "AuditRecordsNotStored",
-            Kind::AuditForwardingStalled => "AuditForwardingStalled",
-            Kind::StreamDown => "StreamDown",
-            Kind::StreamLagging => "StreamLagging",
-            Kind::RolloutStuck => "RolloutStuck",
-            Kind::WebhookFailing => "WebhookFailing",
-            Kind::EncryptionMissing => "EncryptionMissing",
-            Kind::CollationVersionsDiffer => "CollationVersionsDiffer",
-            Kind::AuditCheckpointOverdue => "AuditCheckpointOverdue",
-            Kind::SchemaDrift => "SchemaDrift",
-            Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
-            Kind::ServerReverted => "ServerReverted",
-            Kind::NoSafeStandby => "NoSafeStandby",
-            Kind::StandbyDown => "StandbyDown",
-            Kind::RestartPending => "RestartPending",
-            Kind::BackupStoreMissing => "BackupStoreMissing",
-            Kind::BackupCopyBehind => "BackupCopyBehind",
-            Kind::BackupOverdue => "BackupOverdue",
-            Kind::RestoreDrillFailed => "RestoreDrillFailed",
-            Kind::RestoreFailed => "RestoreFailed",
-            Kind::WalArchiveStalled => "WalArchiveStalled",
-            Kind::WalSegmentMissing => "WalSegmentMissing",
-            Kind::BaseBackupDamaged => "BaseBackupDamaged",
-        }
+        self.declaration().name
     }
 
+    /// The path of the runbook's section in the manual.
+    pub fn runbook_path(self) -> String {
+        self.declaration().runbook_path()
+    }
+}
+
+kinds! {
+    AgentSilent {
+        when: "The leader has had no heartbeat from a primary's agent for a minute. A new leader counts from its \
+            election",
+        runbook: "agent-down.md#no-heartbeats",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "time() - max by (job, agent) (reeve_agent_last_heartbeat_timestamp_seconds) > 60
+                unless on (job, agent) reeve_standby_streaming == 0",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Critical,
+            summary: "Agent {{ $labels.agent }} of {{ $labels.job }} sends no heartbeats",
+            description: "Its last heartbeat was {{ $value | humanizeDuration }} ago. Operations on its tenants \
+                wait.",
+        }],
+    }
+
+    PostgresDown {
+        when: "A primary has not responded to its agent for 15 s (Prometheus: a minute)",
+        runbook: "postgresql-down.md#postgresql-stops-or-does-not-start",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: r#"reeve_pg_up == 0
+                unless on (job, instance) reeve_member_role{role=~"standby|cloning|rewinding"} == 1"#,
+            delay_ms: MINUTE,
+            severity: Severity::Critical,
+            summary: "PostgreSQL on {{ $labels.instance }} is down",
+            description: "It has not responded to its agent for a minute. Its tenants are down, unless another \
+                member of its group is the primary.",
+        }],
+    }
+
+    TenantsNotReady {
+        when: "The agent has been unable to log in as an active tenant for a minute",
+        runbook: "cannot-connect.md#a-tenant-is-not-ready",
+        prometheus: &[PrometheusRule {
+            // Suppressed while PostgreSQL is down, which PostgresDown reports.
+            program: Program::Agent,
+            expr: "count by (job, instance) (reeve_tenant_up == 0)
+                unless on (job, instance) reeve_pg_up == 0",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Critical,
+            summary: "Logins to tenant databases on {{ $labels.instance }} fail",
+            description: "Tenants whose login probe fails: {{ $value }}. `reeve alert ls` names the first, and the \
+                series reeve_tenant_up has the ids of all.",
+        }],
+    }
+
+    IsolationFindingCritical {
+        when: "An isolation check found a way to reach another tenant's data",
+        runbook: "data-exposed.md#an-isolation-finding",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="critical"}) > 0"#,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            summary: "Tenant isolation is broken in {{ $labels.region }} of {{ $labels.job }}",
+            description: "Open findings of rule {{ $labels.rule }}: {{ $value }}. A tenant's data may be exposed.",
+        }],
+    }
+
+    IsolationFindingWarning {
+        when: "A check found an unexpected object or setting that exposes no data yet. F16, an adopted database that \
+            is not sealed, raises no alert",
+        runbook: "data-exposed.md#an-isolation-finding",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!="F16"}) > 0"#,
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Tenant isolation is weakened in {{ $labels.region }} of {{ $labels.job }}",
+            description: "Open findings of rule {{ $labels.rule }} for five minutes: {{ $value }}.",
+        }],
+    }
+
+    IsolationAuditStale {
+        when: "An agent has finished no isolation check for 5 minutes",
+        runbook: "data-exposed.md#isolation-checks-have-stopped",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "time() - max by (job, agent) (reeve_agent_last_audit_timestamp_seconds) > 180",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Critical,
+            summary: "The isolation check of agent {{ $labels.agent }} of {{ $labels.job }} is not completing",
+            description: "It last completed {{ $value | humanizeDuration }} ago. Isolation problems on that server \
+                would go unnoticed.",
+        }],
+    }
+
+    TransactionIdsEnding {
+        when: "In any database of the server, the transaction ID age or the multixact age has reached 1,500 million. \
+            Prometheus sees only the former",
+        runbook: "vacuum-blocked.md#prevent-wraparound",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "reeve_pg_xid_age > 1.5e9",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Critical,
+            summary: "PostgreSQL on {{ $labels.instance }} is near transaction ID wraparound",
+            description: "The transaction ID age is {{ $value | humanize }}. At about 2.1G, PostgreSQL refuses \
+                writes.",
+        }],
+    }
+
+    TransactionIdsAging {
+        when: "In any database of the server, the transaction ID age has reached 300 million, or the multixact age \
+            500 million. Prometheus sees only the former",
+        runbook: "vacuum-blocked.md#prevent-wraparound",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "reeve_pg_xid_age > 300e6 <= 1.5e9",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Vacuum on {{ $labels.instance }} is not freezing old rows",
+            description: "The transaction ID age is {{ $value | humanize }}. Autovacuum normally freezes rows at \
+                200M.",
+        }],
+    }
+
+    OperationStuck {
+        when: "An operation has used up its attempts",
+        runbook: "operation-stuck.md#a-stuck-operation",
+        prometheus: &[],
+    }
+
+    CredentialOverdue {
+        when: "An active tenant's password is over 10% older than `rotation.every_ms` (Prometheus: for an hour)",
+        runbook: "certificates-and-keys.md#a-password-is-overdue",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job) (time() - (reeve_credential_oldest_timestamp_seconds > 0))
+                > 1.1 * max by (job) (reeve_rotation_every_seconds > 0)",
+            delay_ms: HOUR,
+            severity: Severity::Warning,
+            summary: "A credential in {{ $labels.job }} is overdue for rotation",
+            description: "The oldest was published {{ $value | humanizeDuration }} ago.",
+        }],
+    }
+
+    Test {
+        when: "A person ran `reeve alert test`",
+        runbook: "alerts-not-delivered.md#a-test-alert",
+        prometheus: &[],
+    }
+
+    GroupWithoutPrimary {
+        when: "An election has lasted 15 s. The Prometheus rule (30 s) also fires when no election can begin, or an \
+            unhealthy primary cannot be replaced",
+        runbook: "postgresql-down.md#no-primary",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_has_primary) == 0",
+            delay_ms: 30 * SECOND,
+            severity: Severity::Critical,
+            summary: "Group {{ $labels.group }} of {{ $labels.job }} has no primary",
+            description: "Its tenants cannot write. `reeve group get {{ $labels.group }}` shows what the failover \
+                waits for.",
+        }],
+    }
+
+    NoSafeStandby {
+        when: "For a minute, too few of the standbys that acknowledge commits have been running. Groups that are \
+            paused, or have no standby in the primary's region, are exempt",
+        runbook: "standby-down.md#the-group-cannot-fail-over",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_can_fail_over) == 0",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Group {{ $labels.group }} of {{ $labels.job }} cannot fail over",
+            description: "If it loses its primary now, no standby is promoted automatically. A strict group without \
+                any standby also accepts no writes.",
+        }],
+    }
+
+    StandbyDown {
+        when: "A standby's agent or PostgreSQL has not answered for a minute (Prometheus: has not streamed for 2 \
+            minutes)",
+        runbook: "standby-down.md#a-standby-is-down",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group, agent) (reeve_standby_streaming) == 0
+                unless on (job, group) reeve_group_has_primary == 0",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Standby {{ $labels.agent }} of group {{ $labels.group }} does not stream",
+            description: "It serves no reads and protects no commits.",
+        }],
+    }
+
+    BackupStoreMissing {
+        when: "A region has had servers and no backup store for 15 s",
+        runbook: "backups-failing.md#no-backup-store",
+        prometheus: &[],
+    }
+
+    BackupOverdue {
+        when: "A tenant has had no verified backup for 1.5 backup intervals (36 hours by default) plus 10 minutes",
+        runbook: "backups-failing.md#tenant-backups",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_backups_overdue) > 0",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Backups of group {{ $labels.group }} of {{ $labels.job }} are overdue",
+            description: "Tenants that have missed their scheduled backup: {{ $value }}. `reeve alert ls` names the \
+                first.",
+        }],
+    }
+
+    RestoreDrillFailed {
+        when: "A tenant's last restore drill failed, or a group's last drill by time",
+        runbook: "restore-failed.md#correct-the-cause",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: r#"max by (job, group) (reeve_restore_drills{result="failed"}) > 0"#,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            summary: "A restore drill failed in group {{ $labels.group }} of {{ $labels.job }}",
+            description: "Tenants whose backup could not be restored: {{ $value }}. `reeve alert ls` names the \
+                first.",
+        }],
+    }
+
+    RolloutStuck {
+        when: "Failures, new errors of the application or a restore of the registry paused a rollout, or no \
+            migration has started or ended for an hour. A pause by an operator does not count",
+        runbook: "operation-stuck.md#a-paused-rollout",
+        prometheus: &[],
+    }
+
+    DiskSpaceLow {
+        when: "A disk has under the minimum free, or will be full within a day",
+        runbook: "disk-full.md#free-disk-space",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes
+                or reeve_agent_disk_free_bytes < reeve_agent_disk_size_bytes / 2 < reeve_agent_disk_min_free_bytes * 20
+                and reeve_agent_disk_full_in_seconds < 86400",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "The {{ $labels.disk }} disk on {{ $labels.instance }} is running out of space",
+            description: "It is below its minimum of free space, or will be full within a day.",
+        }],
+    }
+
+    DiskAlmostFull {
+        when: "A disk has under a quarter of the minimum free, or will be full within 2 hours",
+        runbook: "disk-full.md#free-disk-space",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes / 4
+                or reeve_agent_disk_free_bytes < reeve_agent_disk_size_bytes / 2 < reeve_agent_disk_min_free_bytes * 20
+                and reeve_agent_disk_full_in_seconds < 7200",
+            delay_ms: MINUTE,
+            severity: Severity::Critical,
+            summary: "The {{ $labels.disk }} disk on {{ $labels.instance }} is about to be full",
+            description: "It has under a quarter of its minimum of free space, or will be full within two hours.",
+        }],
+    }
+
+    QuotaNearLimit {
+        when: "A tenant's database has reached 80% of its quota",
+        runbook: "disk-full.md#a-tenant-reaches-its-quota",
+        prometheus: &[],
+    }
+
+    QuotaReached {
+        when: "A tenant's database has reached its quota",
+        runbook: "disk-full.md#a-tenant-reaches-its-quota",
+        prometheus: &[],
+    }
+
+    ConnectionsNearLimit {
+        when: "A server or a tenant has used 90% of its connections for a minute (Prometheus: a server, over 85% for \
+            5 minutes)",
+        runbook: "cannot-connect.md#too-many-connections",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "sum without (state) (reeve_pg_connections) / reeve_pg_connections_limit > 0.85",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "PostgreSQL on {{ $labels.instance }} is running out of connections",
+            description: "{{ $value | humanizePercentage }} of max_connections are in use. At the limit, new \
+                connections are refused.",
+        }],
+    }
+
+    LongTransaction {
+        when: "A tenant's transaction has been open for 30 minutes. Migrations count; backups do not. The registry \
+            also raises it if three sessions of a tenant's services are idle in transactions over 2 minutes old",
+        runbook: "vacuum-blocked.md#end-a-long-transaction",
+        prometheus: &[PrometheusRule {
+            program: Program::Agent,
+            expr: "reeve_tenant_oldest_transaction_seconds >= 1800",
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            summary: "Tenant {{ $labels.tenant }} has a long transaction on {{ $labels.instance }}",
+            description: "It has been open for {{ $value | humanizeDuration }}. It holds locks, and keeps vacuum \
+                from removing rows. `reeve tenant activity {{ $labels.tenant }}` shows its session.",
+        }],
+    }
+
+    SchemaDrift {
+        when: "A tenant's schema differs from what its migrations build, or a file is half-applied",
+        runbook: "operation-stuck.md#schema-drift",
+        prometheus: &[],
+    }
+
+    StreamLagging {
+        when: "A stream, even a paused one, is 5 minutes or 512 MiB behind. The WAL of all tenants on the server \
+            counts",
+        runbook: "events-not-delivered.md#a-stream-is-behind",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group, stream) (reeve_cdc_lag_seconds) >= 300
+                or max by (job, group, stream) (reeve_cdc_lag_bytes) >= 512 * 1024 * 1024",
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            summary: "Change stream {{ $labels.stream }} of group {{ $labels.group }} is far behind",
+            description: "Its sink's rows are out of date, and the primary keeps WAL for it.",
+        }],
+    }
+
+    StreamDown {
+        when: "For a minute, a stream that is not paused has been failing, waiting or leaving out a table, or its \
+            agent has not reported on it",
+        runbook: "events-not-delivered.md#a-stream-is-down",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group, stream) (reeve_cdc_stream_down) == 1",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Change stream {{ $labels.stream }} of group {{ $labels.group }} has failed or stopped",
+            description: "Its sink gets no changes, or none of some tables.",
+        }],
+    }
+
+    WalArchiveStalled {
+        when: "A primary cannot store its WAL or a base backup, or has not reported on that for 25 minutes",
+        runbook: "wal-archive.md#archiving-has-stalled",
+        prometheus: &[PrometheusRule {
+            // Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for
+            // good. The delay allows for a first base backup.
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_wal_archive_up_to_date) == 0
+                and on (job, group) (reeve_backup_oldest_timestamp_seconds or reeve_backups_missing > 0)",
+            delay_ms: 30 * MINUTE,
+            severity: Severity::Warning,
+            summary: "The WAL archive of group {{ $labels.group }} of {{ $labels.job }} is not up to date",
+            description: "Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.",
+        }],
+    }
+
+    WalSegmentMissing {
+        when: "The archive lacks a segment that the primary no longer has. The agent checks every 5 minutes. A \
+            segment that a verification found damaged counts as missing",
+        runbook: "wal-archive.md#a-segment-is-missing",
+        prometheus: &[],
+    }
+
+    AuditCheckpointOverdue {
+        when: "Records have had no signed checkpoint for two intervals, or a requested checkpoint has failed. The \
+            condition must last a minute",
+        runbook: "audit-delayed.md#checkpoints-are-not-signed",
+        prometheus: &[],
+    }
+
+    CollationVersionsDiffer {
+        when: "A group's members report different ICU or libc collation versions",
+        runbook: "data-damaged.md#collation-versions-differ",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_collations_differ) == 1",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Warning,
+            summary: "The members of group {{ $labels.group }} of {{ $labels.job }} may sort text differently",
+            description: "A standby may give wrong results. `reeve alert ls` shows each member's version.",
+        }],
+    }
+
+    EncryptionMissing {
+        when: "Encryption at rest is required, but a member's encryption is neither detected nor attested",
+        runbook: "data-exposed.md#encryption-is-missing",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_encryption_missing) == 1",
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Warning,
+            summary: "Group {{ $labels.group }} of {{ $labels.job }} lacks the encryption at rest that is required \
+                of it",
+            description: "A member is neither encrypted nor attested. `reeve encryption status` shows which.",
+        }],
+    }
+
+    RestoreFailed {
+        when: "A tenant's last restore, undelete or recovery failed, including a restore with `--as`. Cancelled \
+            restores and failed imports do not count",
+        runbook: "restore-failed.md#correct-the-cause",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_restores_failed) > 0",
+            delay_ms: 0,
+            severity: Severity::Warning,
+            summary: "A restore failed in group {{ $labels.group }} of {{ $labels.job }}",
+            description: "Tenants whose last restore failed: {{ $value }}. `reeve alert ls` names the first.",
+        }],
+    }
+
+    AuditLoggingChanged {
+        when: "In the last hour, a logging setting was changed, the catalogs changed without a logged statement, or \
+            audited tables could go unrecorded",
+        runbook: "audit-damaged.md#logging-was-changed",
+        prometheus: &[],
+    }
+
+    AuditLogGap {
+        when: "In the last hour, a member's records were lost or its chain broke. The subject `audit-checkpoints` \
+            means a missing or altered checkpoint",
+        runbook: "audit-damaged.md#a-gap-in-a-members-records",
+        prometheus: &[],
+    }
+
+    AuditLogSilent {
+        when: "A running agent has sent no audit report for 90 s. It should send one every 5 s",
+        runbook: "audit-delayed.md#an-agent-sends-no-audit-reports",
+        prometheus: &[],
+    }
+
+    AuditRecordsNotStored {
+        when: "None of a member's records has reached the store for 30 s. Without any store, `BackupStoreMissing` \
+            fires instead",
+        runbook: "audit-delayed.md#the-audit-store-fails",
+        prometheus: &[],
+    }
+
+    AuditForwardingStalled {
+        when: "Forwarding to the SIEM has failed for a minute",
+        runbook: "audit-delayed.md#forwarding-fails",
+        prometheus: &[],
+    }
+
+    BackupCopyBehind {
+        when: "A store's copy is over 30 minutes behind, or cannot be written",
+        runbook: "backups-failing.md#the-second-copy",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, store) (reeve_backup_copy_lag_seconds) > 1800",
+            delay_ms: 0,
+            severity: Severity::Warning,
+            summary: "Store {{ $labels.store }} of {{ $labels.job }} is more than 30 minutes behind its original",
+            description: "`reeve backup store ls` shows what is missing, and why.",
+        }],
+    }
+
+    RestartPending {
+        when: "PostgreSQL's program files were replaced, and it has not restarted for 30 s (Prometheus: 5 minutes)",
+        runbook: "postgresql-down.md#a-restart-is-pending",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_restart_pending) > 0",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "PostgreSQL of group {{ $labels.group }} was updated and needs a restart",
+            description: "Until then, PL/pgSQL and replication may fail to load.",
+        }],
+    }
+
+    KeyChangeStalled {
+        when: "For an hour, a key change has been incomplete or overdue, or a key file has been left on a node",
+        runbook: "certificates-and-keys.md#a-key-change-has-stalled",
+        prometheus: &[],
+    }
+
+    WebhookFailing {
+        when: "A webhook has been failing for 5 minutes, or has missed events",
+        runbook: "events-not-delivered.md#a-webhook-fails",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, webhook) (reeve_webhook_failing_seconds) >= 300 or max by (job, webhook) (reeve_webhook_missed_events) > 0",
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            summary: "Lifecycle events of {{ $labels.job }} do not reach webhook {{ $labels.webhook }}",
+            description: "It has been failing for 5 minutes, or has missed events. `reeve webhook ls` shows why.",
+        }],
+    }
+
+    DataDamaged {
+        when: "A page failed its checksum, or an integrity check found damage",
+        runbook: "data-damaged.md#repair-the-damage",
+        prometheus: &[],
+    }
+
+    IntegrityCheckOverdue {
+        when: "No check of a database has finished for twice `integrity.every`, and for at least an hour",
+        runbook: "data-damaged.md#checks-are-overdue",
+        prometheus: &[],
+    }
+
+    KeyProviderFailing {
+        when: "A running node has been unable to open the key ring for 30 s",
+        runbook: "certificates-and-keys.md#the-key-provider-fails",
+        prometheus: &[],
+    }
+
+    AuditStoreDamaged {
+        when: "The last verification of the stores found problems that no admin has accepted",
+        runbook: "audit-damaged.md#the-audit-store-is-damaged",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job) (reeve_audit_store_problems) > 0",
+            delay_ms: 0,
+            severity: Severity::Critical,
+            summary: "Signed audit records of {{ $labels.job }} are missing or were changed",
+            description: "Problems that the last verification found: {{ $value }}. `reeve audit status` names the \
+                first.",
+        }],
+    }
+
+    AuditStoreNotVerified {
+        when: "The last verification could not read a store, or none has finished for two intervals (at least 2 \
+            hours). The condition must last a minute",
+        runbook: "audit-delayed.md#the-stores-are-not-verified",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job) (reeve_audit_store_unverified) > 0",
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            summary: "The audit stores of {{ $labels.job }} cannot be verified",
+            description: "A loss of records would go unnoticed. `reeve audit status` shows why.",
+        }],
+    }
+
+    ExternalServerUnusable {
+        when: "The acting agent has been unable to use its server for a minute, and no spare has taken over",
+        runbook: "postgresql-down.md#an-external-server-is-unusable",
+        prometheus: &[],
+    }
+
+    SpareAgentDown {
+        when: "An external group's spare agent has been unable to take over for a minute, unless only its priority \
+            prevents that",
+        runbook: "standby-down.md#a-spare-agent-is-down",
+        prometheus: &[],
+    }
+
+    MoveStalled {
+        when: "An online move has come no closer to its switch for 15 minutes. Waiting for `reeve tenant switch` or \
+            a maintenance window does not count",
+        runbook: "operation-stuck.md#a-stalled-move",
+        prometheus: &[],
+    }
+
+    EmergencyAccess {
+        when: "A person started `reeve-agent psql` in the last hour",
+        runbook: "data-exposed.md#a-superuser-session",
+        prometheus: &[],
+    }
+
+    ServerReverted {
+        when: "A primary's WAL ends before a position that the registry or the WAL archive has seen",
+        runbook: "went-back-in-time.md#choose-how-to-continue",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_group_reverted) > 0",
+            delay_ms: 0,
+            severity: Severity::Critical,
+            summary: "The primary of group {{ $labels.group }} of {{ $labels.job }} went back in time",
+            description: "It is closed to its tenants. `reeve group get {{ $labels.group }}` shows what was found, \
+                and your choices.",
+        }],
+    }
+
+    UnknownDatabase {
+        when: "The registry was restored from a backup, and a group's server or WAL archive has a tenant database \
+            that the registry does not know",
+        runbook: "restore-failed.md#an-unknown-database",
+        prometheus: &[],
+    }
+
+    BaseBackupDamaged {
+        when: "A restore, a drill or a verification could not read a base backup, and no full base backup has \
+            finished since",
+        runbook: "wal-archive.md#a-base-backup-is-damaged",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "max by (job, group) (reeve_base_backup_damaged) > 0",
+            delay_ms: 0,
+            severity: Severity::Warning,
+            summary: "A base backup of group {{ $labels.group }} of {{ $labels.job }} is damaged",
+            description: "No new full base backup has finished yet. `reeve backup base ls` shows the details.",
+        }],
+    }
+
+    SequenceNearLimit {
+        when: "A tenant's sequence has used 75% of its values",
+        runbook: "sequence-ending.md#widen-the-column",
+        prometheus: &[],
+    }
+
+    SequenceEnding {
+        when: "A tenant's sequence has used 95% of its values",
+        runbook: "sequence-ending.md#if-inserts-already-fail",
+        prometheus: &[],
+    }
+
+    ApplicationErrors {
+        when: "A tenant's errors of one cause were frequent in the last 2 minutes",
+        runbook: "statements-failing.md#remove-the-cause",
+        prometheus: &[],
+    }
+
+    LongLockWait {
+        when: "A tenant's session has waited a minute for a lock. Or sessions have kept waiting and timing out for a \
+            minute, behind a transaction that is over a minute old",
+        runbook: "lock-waits.md#end-the-blocker",
+        prometheus: &[],
+    }
+
+    VacuumBlocked {
+        when: "An old snapshot, a replication slot or a prepared transaction keeps vacuum from removing rows",
+        runbook: "vacuum-blocked.md#release-what-holds-vacuum-back",
+        prometheus: &[],
+    }
+
+    ReplicationSlotInactive {
+        when: "For 5 minutes, a replication slot that Reeve did not create has had no consumer and has retained over \
+            1 GiB of WAL",
+        runbook: "disk-full.md#the-wal-fills-the-disk",
+        prometheus: &[],
+    }
+
+    SequenceBehind {
+        when: "Inserts keep violating a unique key that a sequence fills",
+        runbook: "sequence-ending.md#advance-the-sequence",
+        prometheus: &[],
+    }
+
+    RegistryLoopFailing {
+        when: "A background loop has panicked or ended in the last hour",
+        runbook: "registry-node.md#a-background-loop-crashes",
+        prometheus: &[PrometheusRule {
+            program: Program::Registry,
+            expr: "reeve_loop_failing == 1",
+            delay_ms: 0,
+            severity: Severity::Critical,
+            summary: "The loop {{ $labels.loop }} of {{ $labels.instance }} has crashed",
+            description: "The node starts it again, but its work may not be done.",
+        }],
+    }
+}
+
+impl Kind {
     /// The lowest cluster version at which an alert of this kind may be raised.
     pub(crate) fn since(self) -> u32 {
         match self {

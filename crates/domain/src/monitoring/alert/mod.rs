@@ -6,16 +6,20 @@
 //! ```
 
 mod acknowledge;
+mod declaration;
 mod kind;
 mod message;
+mod prometheus_only;
 mod report;
 
 use serde::{Deserialize, Serialize};
 
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
+pub use declaration::{Declaration, Program, PrometheusRule};
 pub use kind::Kind;
 pub(crate) use message::FIRST;
 pub use message::{NamedTenant, Names, STORED_CHECKPOINTS, Subject};
+pub use prometheus_only::PrometheusAlert;
 pub(crate) use report::Occurrence;
 pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
 

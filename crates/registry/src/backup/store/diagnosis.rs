@@ -1,7 +1,9 @@
 //! Tells the operator why a backup failed and what to do about it.
 
 use std::fmt;
+use std::sync::LazyLock;
 
+use reeve_domain::monitoring::alert::PrometheusAlert;
 use reeve_storage::store::{Reason, StoreError};
 
 /// Why a backup could not be written or read.
@@ -63,11 +65,13 @@ impl Cause {
 
     /// Like `fix`, but for automatic backups, which use a backup store's settings instead of `[backup.s3]`.
     pub fn fix_for_automatic(self) -> &'static str {
+        static MOUNT: LazyLock<String> = LazyLock::new(|| {
+            let fix =
+                "mount the store on every registry node, and let the node's user write to `registry/` in it";
+            format!("{fix}; {}", PrometheusAlert::RegistryBackupStale.runbook_path())
+        });
         match self {
-            Cause::Store(Reason::Folder) => {
-                "mount the store on every registry node, and let the node's user write to `registry/` in it; \
-                 docs/runbooks/RegistryBackupStale.md"
-            }
+            Cause::Store(Reason::Folder) => MOUNT.as_str(),
             Cause::Store(
                 Reason::Denied
                 | Reason::ClockSkew

@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 
 use reeve_domain::access::role::Action;
+use reeve_domain::monitoring::alert::Declaration;
 use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use tonic::Status;
 
+use super::runbooks;
 use super::tenant::Tab;
 use crate::console::form::{self, Field};
 use crate::console::format::{path, with_query};
@@ -109,7 +111,8 @@ async fn section(visit: &Visit, request: v1::ListAlertsRequest, filter: (&str, &
 
 pub(super) fn rows(visit: &Visit, alerts: &[v1::Alert]) -> Markup {
     let row = |alert: &v1::Alert| {
-        let runbook = path(&["runbooks", &alert.kind]);
+        let runbook =
+            Declaration::find(&alert.kind).map_or_else(|| "/runbooks".to_owned(), runbooks::section_href);
         [
             state(visit, alert),
             message(&alert.message),
@@ -203,11 +206,12 @@ mod tests {
             rows(&Visit::with_role(role, ""), std::slice::from_ref(alert)).to_string()
         };
         let html = shown(Role::Operator, &open);
+        let runbook = runbooks::section_href(Declaration::find("LongTransaction").unwrap());
         for href in [
             "/tenants/t_1?tab=sessions",
             "/tenants/t_2?tab=sessions",
             "/groups/vn-1",
-            "/runbooks/LongTransaction",
+            runbook.as_str(),
             "/alerts/a_1/acknowledge",
         ] {
             assert!(html.contains(&format!("href=\"{href}\"")), "{href}: {html}");

@@ -7,13 +7,14 @@ use futures::future::join_all;
 use reeve_convert::time;
 use reeve_domain::access::role::Action;
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
+use reeve_domain::monitoring::alert::Kind;
 use reeve_proto::paging;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};
 use tonic::Status;
 
-use super::external_server;
+use super::{external_server, runbooks};
 use crate::console::form::{self, Field};
 use crate::console::format::{self, path, with_query};
 use crate::console::markup::{
@@ -334,7 +335,7 @@ fn after_revert(visit: &Visit, group: &v1::Group) -> Markup {
         format!("reeve group resume {name} --from-here"),
     ));
     let body = choices.iter().flat_map(|(when, command)| [markup::paragraph(when), markup::snippet(command)]);
-    let runbook = link("/runbooks/ServerReverted", visit.t("Runbook"));
+    let runbook = link(runbooks::section_href(Kind::ServerReverted.declaration()), visit.t("Runbook"));
     markup::section(visit.t("The primary went back in time"), runbook, join(body))
 }
 

@@ -1,8 +1,8 @@
 //! Shows the runbooks of `docs/runbooks`. They are compiled into the program, so they need no internet access.
 //!
-//! A runbook covers one symptom, and has a section for each related alert. Each alert also has a stub page, which
-//! contains only a link to that section.
+//! A runbook covers one symptom, and has a section for each related alert.
 
+use reeve_domain::monitoring::alert::Declaration;
 use tonic::Status;
 
 use crate::console::markdown;
@@ -37,28 +37,29 @@ pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
+/// The URL path of the alert's section.
+pub(super) fn section_href(alert: Declaration) -> String {
+    format!("/runbooks/{}", alert.runbook.replacen(".md", "", 1))
+}
+
+/// The URL path of the runbook that has the alert's section.
+pub(super) fn page_href(alert: Declaration) -> String {
+    format!("/runbooks/{}", alert.runbook_page().trim_end_matches(".md"))
+}
+
 /// Returns the name, text and subtitle of the page to show. If `wanted` is an alert's name, the page is the runbook
 /// that covers the alert, and the subtitle links to the alert's section.
 fn resolve(wanted: &str) -> Option<(&'static str, &'static str, Markup)> {
-    let (name, document) = find(wanted)?;
-    let Some(target) = forwards_to(document) else {
-        return Some((name, document, markup::nothing()));
+    let (page, subtitle) = match Declaration::find(wanted) {
+        Some(alert) => (alert.runbook_page().trim_end_matches(".md"), link(section_href(alert), alert.name)),
+        None => (wanted, markup::nothing()),
     };
-    let (symptom, runbook) = find(target.split_once(".md")?.0)?;
-    Some((symptom, runbook, reference(symptom, target, name)))
+    let (name, document) = find(page)?;
+    Some((name, document, subtitle))
 }
 
 fn find(wanted: &str) -> Option<(&'static str, &'static str)> {
     RUNBOOKS.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).copied()
-}
-
-/// If the document is a stub page, returns the target of its link. A stub page contains only a title and one line of
-/// the form `See [label](target).`
-fn forwards_to(document: &str) -> Option<&str> {
-    let (_, body) = document.split_once('\n')?;
-    let (_, rest) = body.strip_prefix("See [")?.split_once("](")?;
-    let (target, end) = rest.split_once(')')?;
-    (end.trim_end() == ".").then_some(target)
 }
 
 fn render(name: &str, document: &str) -> Markup {
@@ -90,22 +91,18 @@ fn reference(from: &str, target: &str, label: &str) -> Markup {
 mod tests {
     use std::collections::BTreeMap;
 
-    use reeve_domain::monitoring::alert::Kind;
-
     use super::*;
 
     #[test]
-    fn every_alert_url_shows_a_runbook_that_covers_the_alert() {
-        // The registry's tests check that each Prometheus alert rule has a page in `docs/runbooks`.
-        let pages = RUNBOOKS.iter().map(|(name, _)| *name);
-        let alerts = pages.filter(|name| *name != INDEX && name.starts_with(char::is_uppercase));
-        for alert in alerts.chain(Kind::ALL.map(Kind::name)) {
-            let (name, document, section) = resolve(alert).expect(alert);
-            let section = section.to_string();
-            assert!(section.contains(&format!("/runbooks/{name}#")), "{alert}");
-            // The link to the alert's section must also appear in the runbook's own table of alerts.
+    fn every_alert_links_to_a_section_that_the_console_shows() {
+        for alert in Declaration::all() {
+            let (name, document, subtitle) = resolve(alert.name).expect(alert.name);
+            let href = section_href(alert);
+            assert!(subtitle.to_string().contains(&format!("href=\"{href}\"")), "{subtitle}");
+            assert_eq!(page_href(alert), format!("/runbooks/{name}"));
+            let anchor = href.strip_prefix(&format!("/runbooks/{name}#")).expect(alert.name);
             let html = render(name, document).to_string();
-            assert!(html.contains(&section), "{name} lacks {section}");
+            assert!(html.contains(&format!(" id=\"{anchor}\"")), "{name} lacks {anchor}");
         }
     }
 

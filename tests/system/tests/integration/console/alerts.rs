@@ -1,6 +1,6 @@
 //! Tests alerts in the CLI and the console. An alert links to its tenant and its runbook, and can be acknowledged.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use reeve_client::v1::Role;
 use reeve_local::console::{self, Console};
 use reeve_local::{Fleet, until};
@@ -18,7 +18,7 @@ async fn an_alert_links_to_its_tenant_and_runbook_and_can_be_acknowledged() -> R
     let (fleet, received) = start("").await?;
     let app = exceed_a_quota(&fleet).await?;
     let sent = notification(&received).await?;
-    let runbook = fleet.node(1)?.web_url() + "/runbooks/QuotaReached.md";
+    let runbook = fleet.node(1)?.web_url() + "/runbooks/disk-full.md#a-tenant-reaches-its-quota";
     ensure!(sent["summary"] == MESSAGE && sent["runbook_url"] == runbook, "{sent}");
     ensure!(sent["tenant_slug"] == "cho-ray" && sent["group"] == "vn-1", "{sent}");
 
@@ -88,7 +88,11 @@ fn in_the_cli(app: &Channel<'_>) -> Result<String> {
     app.expect("alert ls --group unknown", 3, &["GROUP_NOT_FOUND"])?;
     app.expect("alert get a_0000000000000000", 3, &["alert ls --all"])?;
     let id = find(&app.expect("alert ls", 0, &[])?, r"(a_\w+) +critical +QuotaReached")?;
-    app.expect(&format!("alert get {id}"), 0, &[MESSAGE, "docs/runbooks/QuotaReached.md"])?;
+    app.expect(
+        &format!("alert get {id}"),
+        0,
+        &[MESSAGE, "docs/runbooks/disk-full.md#a-tenant-reaches-its-quota"],
+    )?;
     Ok(id)
 }
 
@@ -100,7 +104,8 @@ async fn follows_the_links(admin: &Person<'_>) -> Result<()> {
     }
     ensure!(!admin.sees("/tenants/bach-mai", 200, &[]).await?.contains(MESSAGE));
     let runbook = find(&overview, "href=\"([^\"]*)\">QuotaReached<")?;
-    for path in [runbook.as_str(), "/runbooks/QuotaReached.md"] {
+    let (page, _) = runbook.split_once('#').context("the link names no section")?;
+    for path in [page, format!("{page}.md").as_str(), "/runbooks/QuotaReached"] {
         admin.sees(path, 200, &["Diagnosis", "reeve tenant set"]).await?;
     }
     admin.sees("/runbooks", 200, &["RegistryNoLeader"]).await?;

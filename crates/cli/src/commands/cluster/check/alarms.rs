@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use prost_types::Timestamp;
 use reeve_client::v1;
+use reeve_domain::monitoring::alert::{Kind, PrometheusAlert};
 use serde::Serialize;
 
 use crate::commands::cluster::node_status::{ClusterView, votes};
@@ -79,12 +80,12 @@ pub fn healthy(picture: &ClusterView) -> usize {
 struct AlarmList(Vec<Alarm>);
 
 impl AlarmList {
-    fn add(&mut self, level: Level, kind: &'static str, node_id: u64, what: String, fix: &str) {
+    fn add(&mut self, level: Level, kind: &'static str, node_id: u64, what: String, fix: impl Into<String>) {
         let what = match node_id {
             0 => what,
             id => format!("node {id} {what}"),
         };
-        self.0.push(Alarm { level, kind, node_id, what, fix: fix.to_owned() });
+        self.0.push(Alarm { level, kind, node_id, what, fix: fix.into() });
     }
 
     /// Checks the leader, the quorum, the registry's backups and past divergence.
@@ -130,7 +131,10 @@ impl AlarmList {
             .min();
         if let Some(ago) = last.filter(|ago| *ago < DAY) {
             let what = format!("the nodes' state diverged {} ago", length(ago));
-            let fix = "if a node stopped because of the divergence, its log has the reason; docs/runbooks/RegistryStateDiverged.md";
+            let fix = format!(
+                "if a node stopped because of the divergence, its log has the reason; {}",
+                PrometheusAlert::RegistryStateDiverged.runbook_path()
+            );
             self.add(Level::Warning, "differed", 0, what, fix);
         }
     }
@@ -155,7 +159,8 @@ impl AlarmList {
                 None => "no backup has completed yet".to_owned(),
                 Some(age) => format!("the newest backup is {} old", length(age)),
             };
-            let fix = "the leader's log says why; docs/runbooks/RegistryBackupStale.md";
+            let fix =
+                format!("the leader's log says why; {}", PrometheusAlert::RegistryBackupStale.runbook_path());
             self.add(Level::Warning, "backup_overdue", 0, what, fix);
         }
     }
@@ -190,8 +195,11 @@ impl AlarmList {
                 None => format!("the registry's backups in store {store} are not checked yet"),
             };
             let fix = match is_late {
-                true => "the leader's log says why; docs/runbooks/RegistryBackupStale.md",
-                false => "check again in a few seconds",
+                true => format!(
+                    "the leader's log says why; {}",
+                    PrometheusAlert::RegistryBackupStale.runbook_path()
+                ),
+                false => "check again in a few seconds".to_owned(),
             };
             self.add(level, kind, 0, what, fix);
         }
@@ -208,7 +216,7 @@ impl AlarmList {
         for one in stats.loops.iter().filter(|one| one.failing) {
             let what =
                 format!("had to restart its background loop {} (failures: {})", one.name, one.failures);
-            let fix = "its log says why; docs/runbooks/RegistryLoopFailing.md";
+            let fix = format!("its log says why; {}", Kind::RegistryLoopFailing.runbook_path());
             self.add(Level::Failure, "loop_failing", id, what, fix);
         }
     }
@@ -234,7 +242,10 @@ impl AlarmList {
         for (revision, same) in hashes.iter().filter(|(_, same)| same.len() > 1) {
             let groups = same.values().map(|ids| format!("{ids:?}")).collect::<Vec<_>>();
             let what = format!("nodes differ at revision {revision}: {}", groups.join(" and "));
-            let fix = "keep a copy of the differing node's folder, remove the node and join it again; docs/runbooks/RegistryStateDiverged.md";
+            let fix = format!(
+                "keep a copy of the differing node's folder, remove the node and join it again; {}",
+                PrometheusAlert::RegistryStateDiverged.runbook_path()
+            );
             self.add(Level::Failure, "diverged", 0, what, fix);
         }
     }
@@ -292,7 +303,7 @@ impl AlarmList {
                 "disk_full",
                 id,
                 what,
-                "free space there; docs/runbooks/RegistryDiskFull.md",
+                format!("free space there; {}", PrometheusAlert::RegistryDiskFull.runbook_path()),
             );
         }
         if stats.disk_slow {
@@ -302,20 +313,26 @@ impl AlarmList {
                 "disk_slow",
                 id,
                 what,
-                "check what else uses the disk; docs/runbooks/RegistryDiskSlow.md",
+                format!(
+                    "check what else uses the disk; {}",
+                    PrometheusAlert::RegistryDiskSlow.runbook_path()
+                ),
             );
         }
         // Skip this alarm if the disk is full. A full disk also prevents snapshots, and it was reported above.
         if stats.snapshot_owed && !stats.disk_full {
             let what = "cannot write a snapshot, so its Raft log keeps growing".to_owned();
-            let fix = "its log says why; docs/runbooks/RegistrySnapshotOwed.md";
+            let fix = format!("its log says why; {}", PrometheusAlert::RegistrySnapshotOwed.runbook_path());
             self.add(Level::Warning, "snapshot_owed", id, what, fix);
         }
         let p99 = stats.fsync_p99.map(ago_ms).unwrap_or_default();
         if p99 >= FSYNC_MAX_MS {
             let what =
                 format!("takes {p99} ms to flush its log (p99); under {FSYNC_MAX_MS} ms is recommended");
-            let fix = "give its data folder a disk of its own; docs/runbooks/RegistrySlowFsync.md";
+            let fix = format!(
+                "give its data folder a disk of its own; {}",
+                PrometheusAlert::RegistrySlowFsync.runbook_path()
+            );
             self.add(Level::Warning, "fsync_slow", id, what, fix);
         }
     }
@@ -331,7 +348,7 @@ impl AlarmList {
                 _ => (Level::Warning, "repairs it automatically"),
             };
             let what = format!("found damage in its {} {} ago, and {then}", damage.part, length(ago));
-            let fix = "check its disk; docs/runbooks/RegistryDataDamaged.md";
+            let fix = format!("check its disk; {}", PrometheusAlert::RegistryDataDamaged.runbook_path());
             self.add(level, "disk_damaged", id, what, fix);
         }
     }
@@ -350,7 +367,13 @@ impl AlarmList {
         }
         if !stats.audit_chains_whole {
             let what = "found a broken hash chain in the audit log".to_owned();
-            self.add(Level::Failure, "audit_broken", id, what, "docs/runbooks/AuditChainBroken.md");
+            self.add(
+                Level::Failure,
+                "audit_broken",
+                id,
+                what,
+                PrometheusAlert::AuditChainBroken.runbook_path(),
+            );
         }
         match stats.audit_read_time.map(|time| age(time, now)) {
             None => {
@@ -365,7 +388,13 @@ impl AlarmList {
             }
             Some(old) if old > AUDIT_AGE_MAX => {
                 let what = format!("last verified its audit log {} ago", length(old));
-                self.add(Level::Warning, "audit_unread", id, what, "docs/runbooks/AuditVerifyStale.md");
+                self.add(
+                    Level::Warning,
+                    "audit_unread",
+                    id,
+                    what,
+                    PrometheusAlert::AuditVerifyStale.runbook_path(),
+                );
             }
             Some(_) => {}
         }
@@ -383,7 +412,7 @@ impl AlarmList {
             if left < soon {
                 let level = if left < DAY { Level::Failure } else { Level::Warning };
                 let what = format!("reports that {whose} expires in {}", length(left));
-                self.add(level, "certificate_ends", id, what, "docs/runbooks/CertExpires.md");
+                self.add(level, "certificate_ends", id, what, PrometheusAlert::CertExpires.runbook_path());
             }
         }
         let Some(theirs) = stats.now.map(at) else { return };

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_client::{Credentials, v1};
+use reeve_domain::monitoring::alert::PrometheusAlert;
 use reeve_pki::ca::PERSON_TTL;
 use reeve_proto::paging;
 
@@ -11,8 +12,6 @@ use crate::commands::cluster::node_status;
 use crate::connect::sql_identity;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
-
-const RUNBOOK: &str = "docs/runbooks/CertExpires.md";
 
 /// A principal's newest certificate. Revoked principals are left out.
 #[derive(Clone, Debug)]
@@ -115,7 +114,7 @@ pub fn alarms(holders: &[Holder], now: SystemTime) -> Vec<Alarm> {
             kind: "certificate_ends",
             node_id: 0,
             what: format!("{whose} {}", holder.when(now)),
-            fix: format!("{fix}; {RUNBOOK}"),
+            fix: format!("{fix}; {}", PrometheusAlert::CertExpires.runbook_path()),
         })
     };
     holders.iter().filter(|holder| holder.is_due(now)).filter_map(alarm).collect()

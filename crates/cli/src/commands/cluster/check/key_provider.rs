@@ -1,6 +1,7 @@
 //! Finds the nodes whose key provider cannot decrypt the key ring, for `reeve cluster check`.
 
 use reeve_client::v1;
+use reeve_domain::monitoring::alert::Kind;
 
 use super::alarms::{Alarm, Level};
 use crate::failure::Failure;
@@ -22,8 +23,10 @@ pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, F
         kind: "key_provider_failing",
         node_id: 0,
         what,
-        fix: "do not restart any node until this check passes; docs/runbooks/KeyProviderFailing.md"
-            .to_owned(),
+        fix: format!(
+            "do not restart any node until this check passes; {}",
+            Kind::KeyProviderFailing.runbook_path()
+        ),
     };
     Ok(match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
         Ok(listed) => listed.into_inner().provider_failures.into_iter().map(failing).collect(),

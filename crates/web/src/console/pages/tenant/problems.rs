@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use reeve_domain::monitoring::alert::Kind;
 use reeve_proto::v1::{self, Grade};
 use tonic::Status;
 
 use super::{Tab, errors};
-use crate::console::format::{self, path};
+use crate::console::format;
 use crate::console::markup::{
     self, Markup, Tone, badge, join, lines, link, message, nothing, strong, table, text,
 };
-use crate::console::pages::alerts;
+use crate::console::pages::{alerts, runbooks};
 use crate::console::visit::Visit;
 
 pub(super) const RECENT_ERRORS: Duration = Duration::from_secs(3_600);
@@ -89,18 +90,22 @@ fn failing_conditions(visit: &Visit, tenant: &v1::Tenant, conditions: &[v1::Cond
 
 /// The first thing to do about a failing condition, and a link to the place for it.
 fn fix(visit: &Visit, tenant: &v1::Tenant, condition: &str) -> Markup {
-    let runbook = |name: &str| link(path(&["runbooks", name]), visit.t("Runbook"));
+    let runbook = |kind: Kind| link(runbooks::page_href(kind.declaration()), visit.t("Runbook"));
     let tab = |tab: Tab| link(tab.href(&tenant.slug), tab.label(visit));
     let (advice, place) = match condition {
         "serving" => {
-            (visit.t("Check the tenant's state and its group's primary."), runbook("cannot-connect"))
+            (visit.t("Check the tenant's state and its group's primary."), runbook(Kind::TenantsNotReady))
         }
-        "agent" => {
-            (visit.t("Start the agent, or restore its connection to the registry."), runbook("agent-down"))
-        }
-        "ready" => (visit.t("Find out why the tenant's login fails."), runbook("cannot-connect")),
-        "isolated" => (visit.t("Review the isolation findings, and repair them."), runbook("data-exposed")),
-        "credential" => (visit.t("Rotate the tenant's password."), runbook("certificates-and-keys")),
+        "agent" => (
+            visit.t("Start the agent, or restore its connection to the registry."),
+            runbook(Kind::AgentSilent),
+        ),
+        "ready" => (visit.t("Find out why the tenant's login fails."), runbook(Kind::TenantsNotReady)),
+        "isolated" => (
+            visit.t("Review the isolation findings, and repair them."),
+            runbook(Kind::IsolationFindingCritical),
+        ),
+        "credential" => (visit.t("Rotate the tenant's password."), runbook(Kind::CredentialOverdue)),
         "schema" => (
             visit.t("Finish the rollout, or repair the schema's drift."),
             link("/rollouts", visit.t("Rollouts")),
@@ -112,14 +117,16 @@ fn fix(visit: &Visit, tenant: &v1::Tenant, condition: &str) -> Markup {
             (visit.t("End the sessions that block others or hold too many connections."), tab(Tab::Sessions))
         }
         "upkeep" => {
-            (visit.t("End what holds vacuum back, and then run a vacuum."), runbook("vacuum-blocked"))
+            (visit.t("End what holds vacuum back, and then run a vacuum."), runbook(Kind::VacuumBlocked))
         }
-        "integrity" => (visit.t("Switch to an intact member, or restore a backup."), runbook("data-damaged")),
-        "backup" => (visit.t("Correct the cause, and then take a backup."), runbook("backups-failing")),
-        "storage" => (visit.t("Free some space, or raise the quota."), runbook("disk-full")),
+        "integrity" => {
+            (visit.t("Switch to an intact member, or restore a backup."), runbook(Kind::DataDamaged))
+        }
+        "backup" => (visit.t("Correct the cause, and then take a backup."), runbook(Kind::BackupOverdue)),
+        "storage" => (visit.t("Free some space, or raise the quota."), runbook(Kind::QuotaReached)),
         "sequences" => (
             visit.t("Widen a sequence that is near its end. Advance a sequence that is behind its rows."),
-            runbook("sequence-ending"),
+            runbook(Kind::SequenceNearLimit),
         ),
         _ => (String::new(), link("/runbooks", visit.t("Runbooks"))),
     };

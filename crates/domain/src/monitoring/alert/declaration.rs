@@ -1,0 +1,71 @@
+//! The parts of an alert's declaration. The declarations themselves are in `kind` and `prometheus_only`.
+//!
+//! Tests generate the Prometheus rules and the index of the runbooks from the declarations.
+
+use super::{Kind, PrometheusAlert};
+use crate::tenant::isolation::Severity;
+
+pub(super) const SECOND: u64 = 1_000;
+pub(super) const MINUTE: u64 = 60 * SECOND;
+pub(super) const HOUR: u64 = 60 * MINUTE;
+
+/// What every alert declares, whether the registry or Prometheus raises it.
+#[derive(Clone, Copy, Debug)]
+pub struct Declaration {
+    /// The name in the API, in notifications and in Prometheus.
+    pub name: &'static str,
+    /// The alert's condition, for operators. It is plain text with code in backticks, and has no final full stop.
+    pub when: &'static str,
+    /// The section that says what to do, as `PAGE.md#ANCHOR` in `docs/runbooks`.
+    pub runbook: &'static str,
+    /// `None` if only Prometheus raises the alert.
+    pub kind: Option<Kind>,
+    /// One rule for each severity, the least severe first. Empty if only the registry raises the alert.
+    pub prometheus: &'static [PrometheusRule],
+}
+
+impl Declaration {
+    /// Every alert.
+    pub fn all() -> impl Iterator<Item = Declaration> {
+        let of_prometheus = PrometheusAlert::ALL.iter().map(|alert| alert.declaration());
+        Kind::ALL.into_iter().map(Kind::declaration).chain(of_prometheus)
+    }
+
+    /// Looks up an alert by name, ignoring case.
+    pub fn find(name: &str) -> Option<Declaration> {
+        Declaration::all().find(|alert| alert.name.eq_ignore_ascii_case(name))
+    }
+
+    /// The runbook's file in `docs/runbooks`, without the anchor.
+    pub fn runbook_page(self) -> &'static str {
+        self.runbook.split_once('#').map_or(self.runbook, |(page, _)| page)
+    }
+
+    /// The path of the runbook's section in the manual.
+    pub fn runbook_path(self) -> String {
+        format!("docs/runbooks/{}", self.runbook)
+    }
+}
+
+/// An alerting rule of Prometheus.
+#[derive(Clone, Copy, Debug)]
+pub struct PrometheusRule {
+    pub program: Program,
+    /// The condition in PromQL. It may have several lines.
+    pub expr: &'static str,
+    /// How long the condition must hold before the alert fires.
+    pub delay_ms: u64,
+    pub severity: Severity,
+    /// The template of the annotation `summary`.
+    pub summary: &'static str,
+    /// The template of the annotation `description`.
+    pub description: &'static str,
+}
+
+/// The program whose metrics a rule reads. Each program has its own file of rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    Registry,
+    Agent,
+    Client,
+}

@@ -20,7 +20,6 @@ CODE_SPAN = re.compile(r"(`+).*?\1")
 # `[text](target "title")`, or the definition `[name]: target`.
 LINK = re.compile(r"\]\(<?([^)\s>]+)[^)]*\)|^\s*\[[^\]^]+\]:\s+<?([^\s>]+)")
 CITATION = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
-PLACEHOLDERS = ("/KIND.md", "/NAME.md")
 
 
 def prose(page: Path) -> Iterator[tuple[int, str]]:
@@ -69,8 +68,7 @@ def citations() -> Iterator[tuple[str, str]]:
     for found in subprocess.check_output(search, cwd=ROOT, encoding="utf-8").splitlines():
         name, number, line = found.split("\0", 2)
         for link in CITATION.findall(line):
-            if not link.endswith(PLACEHOLDERS):
-                yield f"{name}:{number}", link
+            yield f"{name}:{number}", link
 
 
 def main() -> int:

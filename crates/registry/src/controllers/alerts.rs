@@ -124,7 +124,7 @@ async fn news(
         controllers::wall(),
     );
     super::partial_streams::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
-    alert_rules::failing_loops(&mut found, state, &node.loops.failing());
+    alert_rules::failing_loops(&mut found, &node.loops.failing());
     *census = counted;
     delta(state, &found, memory, now)
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use reeve_domain::monitoring::alert::{Declaration, Program, PrometheusRule};
+use reeve_domain::monitoring::alert::{Declaration, Kind, Per, Program, PrometheusRule};
 use reeve_local::docs;
 use serde_json::Value;
 
@@ -90,6 +90,18 @@ fn with_runbook_urls(tests: &str) -> Result<String> {
 }
 
 #[test]
+fn every_kind_is_named_by_a_rule_of_the_registry() {
+    const FOLDER: &str = "crates/domain/src/monitoring/alert_rules";
+    let sources: Vec<String> =
+        names(FOLDER, ".rs").map(|name| read(&format!("{FOLDER}/{name}.rs"))).collect();
+    let words = sources.iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != ':'));
+    let named: BTreeSet<&str> = words.filter_map(|word| word.strip_prefix("Kind::")).collect();
+    for kind in Kind::ALL {
+        assert!(named.contains(kind.name()), "nothing in {FOLDER} raises {kind:?}");
+    }
+}
+
+#[test]
 fn every_alert_has_a_section_and_every_runbook_an_alert() {
     let mut seen = BTreeSet::new();
     for alert in Declaration::all() {
@@ -139,9 +151,18 @@ fn index_row(alert: Declaration, is_first: bool) -> String {
         Some(own) if in_prometheus.is_empty() || in_prometheus == own => own.to_owned(),
         Some(own) => format!("{own}; {in_prometheus} in Prometheus"),
     };
+    let registry = alert.kind.map(|kind| match kind.rule().per {
+        Per::Member | Per::MemberOrCheckpoints => "registry (member)",
+        Per::MemberOrStore => "registry (member or store)",
+        Per::Group => "registry (group)",
+        Per::Channel => "registry (channel)",
+        Per::Store => "registry (store)",
+        Per::Region => "registry (region)",
+        Per::Webhook => "registry (webhook)",
+        Per::Registry => "registry",
+    });
     let prometheus = (!severities.is_empty()).then_some("Prometheus");
-    let raised_by =
-        prometheus.into_iter().chain(alert.kind.map(|_| "registry")).collect::<Vec<_>>().join(", ");
+    let raised_by = prometheus.into_iter().chain(registry).collect::<Vec<_>>().join(", ");
     format!("|{symptom} | [{}]({}) | {severity} | {raised_by} | {} |", alert.name, alert.runbook, alert.when)
 }
 

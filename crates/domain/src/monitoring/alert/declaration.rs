@@ -2,6 +2,7 @@
 //!
 //! Tests generate the Prometheus rules and the index of the runbooks from the declarations.
 
+use super::message::Parts;
 use super::{Kind, PrometheusAlert};
 use crate::tenant::isolation::Severity;
 
@@ -45,6 +46,62 @@ impl Declaration {
     pub fn runbook_path(self) -> String {
         format!("docs/runbooks/{}", self.runbook)
     }
+}
+
+/// How the registry raises an alert. The code that finds the problem is in `alert_rules`.
+#[derive(Clone, Copy, Debug)]
+pub struct RegistryRule {
+    /// The lowest cluster version at which the alert may be raised. Older programs cannot read its name.
+    pub since: u32,
+    pub per: Per,
+    /// How long the leader must see the problem before it raises the alert.
+    pub delay_ms: u64,
+    pub severity: Severity,
+    pub tenants: Tenants,
+    pub related: Option<Related>,
+    /// A one-line description that names no subject and no tenant.
+    pub summary: &'static str,
+    pub(super) message: Message,
+}
+
+/// Returns the two parts of a message: the problem and its cause. The cause may be empty. Returns `None` if the message
+/// must name a tenant but the alert has none.
+type Message = for<'a> fn(Parts<'a>) -> Option<(String, &'a str)>;
+
+/// The subjects of an alert. The registry raises one alert for each subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Per {
+    Member,
+    /// A member, or a backup store as `store/NAME`.
+    MemberOrStore,
+    /// A member, or [`STORED_CHECKPOINTS`](super::STORED_CHECKPOINTS).
+    MemberOrCheckpoints,
+    Group,
+    Channel,
+    Store,
+    Region,
+    Webhook,
+    Registry,
+}
+
+/// Which tenants an alert names, if it names any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tenants {
+    /// The tenants that have the problem. Each further tenant makes the alert worse.
+    Affected,
+    /// The tenant that is worst off at the moment.
+    Worst,
+    /// The tenant that contributes most at the moment. The problem affects the whole server.
+    Cause,
+}
+
+/// What an operator should look at, in addition to the alert's tenants and group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Related {
+    Sessions,
+    Rollouts,
+    Webhooks,
+    Streams,
 }
 
 /// An alerting rule of Prometheus.

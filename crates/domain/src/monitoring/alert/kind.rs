@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::declaration::{Declaration, HOUR, MINUTE, Program, PrometheusRule, SECOND};
+use super::declaration::{
+    Declaration, HOUR, MINUTE, Per, Program, PrometheusRule, RegistryRule, Related, SECOND, Tenants,
+};
+use super::message::{Parts, after_group, explain, finding, temp_files};
 use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::tenant::isolation::Severity;
 
@@ -11,6 +14,7 @@ macro_rules! kinds {
     ($($name:ident {
         when: $when:literal,
         runbook: $runbook:literal,
+        registry: $registry:expr,
         prometheus: $prometheus:expr,
     })*) => {
         /// An alert that the registry raises. State stores a kind by its name.
@@ -38,6 +42,16 @@ macro_rules! kinds {
                     })*
                 }
             }
+
+            /// How the registry raises alerts of this kind.
+            pub fn rule(self) -> RegistryRule {
+                match self {
+                    $(Kind::$name => {
+                        const RULE: RegistryRule = $registry;
+                        RULE
+                    })*
+                }
+            }
         }
     };
 }
@@ -46,6 +60,21 @@ impl Kind {
     /// The kind's name in the API, in the CLI and in runbooks.
     pub fn name(self) -> &'static str {
         self.declaration().name
+    }
+
+    /// The lowest cluster version at which an alert of this kind may be raised.
+    pub(crate) fn since(self) -> u32 {
+        self.rule().since
+    }
+
+    /// The severity of alerts of this kind.
+    pub fn severity(self) -> Severity {
+        self.rule().severity
+    }
+
+    /// A one-line description of the kind.
+    pub fn summary(self) -> &'static str {
+        self.rule().summary
     }
 
     /// The path of the runbook's section in the manual.
@@ -59,6 +88,20 @@ kinds! {
         when: "The leader has had no heartbeat from a primary's agent for a minute. A new leader counts from its \
             election",
         runbook: "agent-down.md#no-heartbeats",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Member,
+            // Measured from when the current leader first noticed the silence, because a new leader may never have
+            // received a heartbeat from the agent.
+            delay_ms: MINUTE,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "an agent has stopped sending heartbeats: its PostgreSQL server is unmanaged",
+            message: |Parts { place, .. }| {
+                Some((format!("the agent of {place} has stopped sending heartbeats"), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "time() - max by (job, agent) (reeve_agent_last_heartbeat_timestamp_seconds) > 60
@@ -74,6 +117,19 @@ kinds! {
     PostgresDown {
         when: "A primary has not responded to its agent for 15 s (Prometheus: a minute)",
         runbook: "postgresql-down.md#postgresql-stops-or-does-not-start",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Member,
+            // The agent has this long to restart PostgreSQL.
+            delay_ms: 15 * SECOND,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "PostgreSQL does not respond to its agent: its tenants' databases are unavailable",
+            message: |Parts { place, .. }| {
+                Some((format!("PostgreSQL on {place} does not respond to its agent"), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: r#"reeve_pg_up == 0
@@ -89,6 +145,18 @@ kinds! {
     TenantsNotReady {
         when: "The agent has been unable to log in as an active tenant for a minute",
         runbook: "cannot-connect.md#a-tenant-is-not-ready",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "services cannot connect to the databases of active tenants",
+            message: |Parts { tenant, rest, .. }| {
+                Some((format!("services cannot connect to {}", tenant?), explain(rest)))
+            },
+        },
         prometheus: &[PrometheusRule {
             // Suppressed while PostgreSQL is down, which PostgresDown reports.
             program: Program::Agent,
@@ -105,6 +173,18 @@ kinds! {
     IsolationFindingCritical {
         when: "An isolation check found a way to reach another tenant's data",
         runbook: "data-exposed.md#an-isolation-finding",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenant isolation is broken: a tenant's data may be exposed",
+            message: |Parts { place, of_tenant, rest, .. }| {
+                Some((format!("the isolation{of_tenant} is broken on {place}{}", finding(rest)), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="critical"}) > 0"#,
@@ -119,6 +199,18 @@ kinds! {
         when: "A check found an unexpected object or setting that exposes no data yet. F16, an adopted database that \
             is not sealed, raises no alert",
         runbook: "data-exposed.md#an-isolation-finding",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "one layer of tenant isolation is weaker than it should be",
+            message: |Parts { place, of_tenant, rest, .. }| {
+                Some((format!("the isolation{of_tenant} is weakened on {place}{}", finding(rest)), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!="F16"}) > 0"#,
@@ -132,6 +224,19 @@ kinds! {
     IsolationAuditStale {
         when: "An agent has finished no isolation check for 5 minutes",
         runbook: "data-exposed.md#isolation-checks-have-stopped",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Member,
+            // A newly started agent has this long to finish its first round of isolation checks.
+            delay_ms: 2 * MINUTE,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the isolation check has not completed recently",
+            message: |Parts { place, .. }| {
+                Some((format!("the isolation check on {place} has not completed recently"), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "time() - max by (job, agent) (reeve_agent_last_audit_timestamp_seconds) > 180",
@@ -147,6 +252,22 @@ kinds! {
         when: "In any database of the server, the transaction ID age or the multixact age has reached 1,500 million. \
             Prometheus sees only the former",
         runbook: "vacuum-blocked.md#prevent-wraparound",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Cause,
+            related: None,
+            summary: "PostgreSQL will soon refuse writes to prevent transaction ID wraparound",
+            message: |Parts { place, tenant, rest, .. }| {
+                let problem = format!(
+                    "{place} will soon refuse writes, because {} has unfrozen rows that are {rest}",
+                    tenant.unwrap_or("its server")
+                );
+                Some((problem, ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "reeve_pg_xid_age > 1.5e9",
@@ -162,6 +283,18 @@ kinds! {
         when: "In any database of the server, the transaction ID age has reached 300 million, or the multixact age \
             500 million. Prometheus sees only the former",
         runbook: "vacuum-blocked.md#prevent-wraparound",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Worst,
+            related: None,
+            summary: "vacuum is not freezing old rows fast enough",
+            message: |Parts { place, tenant, rest, .. }| {
+                Some((format!("{} has unfrozen rows that are {rest}", tenant.unwrap_or(place)), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "reeve_pg_xid_age > 300e6 <= 1.5e9",
@@ -176,12 +309,36 @@ kinds! {
     OperationStuck {
         when: "An operation has used up its attempts",
         runbook: "operation-stuck.md#a-stuck-operation",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "operations are stuck and need an operator",
+            message: |Parts { tenant, object, .. }| {
+                Some((format!("operation {object} of {} is stuck and needs an operator", tenant?), ""))
+            },
+        },
         prometheus: &[],
     }
 
     CredentialOverdue {
         when: "An active tenant's password is over 10% older than `rotation.every_ms` (Prometheus: for an hour)",
         runbook: "certificates-and-keys.md#a-password-is-overdue",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "credentials are overdue for rotation",
+            message: |Parts { tenant, .. }| {
+                Some((format!("the password of {} is overdue for rotation", tenant?), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job) (time() - (reeve_credential_oldest_timestamp_seconds > 0))
@@ -196,6 +353,16 @@ kinds! {
     Test {
         when: "A person ran `reeve alert test`",
         runbook: "alerts-not-delivered.md#a-test-alert",
+        registry: RegistryRule {
+            since: OLDEST,
+            per: Per::Registry,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "this is a test of alert delivery",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[],
     }
 
@@ -203,6 +370,18 @@ kinds! {
         when: "An election has lasted 15 s. The Prometheus rule (30 s) also fires when no election can begin, or an \
             unhealthy primary cannot be replaced",
         runbook: "postgresql-down.md#no-primary",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: 15 * SECOND,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a group has no primary: its tenants cannot write",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("{place} has no primary, so its tenants cannot write"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_has_primary) == 0",
@@ -218,6 +397,18 @@ kinds! {
         when: "For a minute, too few of the standbys that acknowledge commits have been running. Groups that are \
             paused, or have no standby in the primary's region, are exempt",
         runbook: "standby-down.md#the-group-cannot-fail-over",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a group cannot fail over automatically if it loses its primary",
+            message: |Parts { place, .. }| {
+                Some((format!("{place} cannot fail over automatically if it loses its primary"), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_can_fail_over) == 0",
@@ -233,6 +424,16 @@ kinds! {
         when: "A standby's agent or PostgreSQL has not answered for a minute (Prometheus: has not streamed for 2 \
             minutes)",
         runbook: "standby-down.md#a-standby-is-down",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Member,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a standby's agent or PostgreSQL does not answer",
+            message: |Parts { place, rest, .. }| Some((format!("standby {place} is down"), after_group(rest))),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group, agent) (reeve_standby_streaming) == 0
@@ -247,12 +448,35 @@ kinds! {
     BackupStoreMissing {
         when: "A region has had servers and no backup store for 15 s",
         runbook: "backups-failing.md#no-backup-store",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Region,
+            // A setup script adds the store just after the first host has joined.
+            delay_ms: 15 * SECOND,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a region has no backup store",
+            message: |Parts { place, rest, .. }| Some((format!("{place} has no backup store"), rest)),
+        },
         prometheus: &[],
     }
 
     BackupOverdue {
         when: "A tenant has had no verified backup for 1.5 backup intervals (36 hours by default) plus 10 minutes",
         runbook: "backups-failing.md#tenant-backups",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants have missed their scheduled backups",
+            message: |Parts { tenant, rest, .. }| {
+                Some((format!("{} has missed its scheduled backup", tenant?), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_backups_overdue) > 0",
@@ -267,6 +491,18 @@ kinds! {
     RestoreDrillFailed {
         when: "A tenant's last restore drill failed, or a group's last drill by time",
         runbook: "restore-failed.md#correct-the-cause",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a backup could not be restored in a drill",
+            message: |Parts { tenant, rest, .. }| {
+                Some((format!("a backup of {} could not be restored in a drill", tenant?), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: r#"max by (job, group) (reeve_restore_drills{result="failed"}) > 0"#,
@@ -282,12 +518,34 @@ kinds! {
         when: "Failures, new errors of the application or a restore of the registry paused a rollout, or no \
             migration has started or ended for an hour. A pause by an operator does not count",
         runbook: "operation-stuck.md#a-paused-rollout",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Channel,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Rollouts),
+            summary: "a rollout was paused by failures, or makes no progress",
+            message: |Parts { place, rest, .. }| Some((format!("a rollout of {place} is stuck"), rest)),
+        },
         prometheus: &[],
     }
 
     DiskSpaceLow {
         when: "A disk has under the minimum free, or will be full within a day",
         runbook: "disk-full.md#free-disk-space",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::MemberOrStore,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Cause,
+            related: None,
+            summary: "a disk is running out of space",
+            message: |Parts { place, tenant, rest, .. }| {
+                Some((format!("{place} is running out of disk space{}", temp_files(tenant)), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes
@@ -303,6 +561,18 @@ kinds! {
     DiskAlmostFull {
         when: "A disk has under a quarter of the minimum free, or will be full within 2 hours",
         runbook: "disk-full.md#free-disk-space",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::MemberOrStore,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Cause,
+            related: None,
+            summary: "a disk is about to be full: writes to it will fail",
+            message: |Parts { place, tenant, rest, .. }| {
+                Some((format!("a disk of {place} is about to be full{}", temp_files(tenant)), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "reeve_agent_disk_free_bytes < reeve_agent_disk_min_free_bytes / 4
@@ -318,12 +588,32 @@ kinds! {
     QuotaNearLimit {
         when: "A tenant's database has reached 80% of its quota",
         runbook: "disk-full.md#a-tenant-reaches-its-quota",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' databases are close to their size quotas",
+            message: |Parts { tenant, rest, .. }| Some((format!("{} {rest}", tenant?), "")),
+        },
         prometheus: &[],
     }
 
     QuotaReached {
         when: "A tenant's database has reached its quota",
         runbook: "disk-full.md#a-tenant-reaches-its-quota",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' databases have reached their size quotas",
+            message: |Parts { tenant, rest, .. }| Some((format!("{} {rest}", tenant?), "")),
+        },
         prometheus: &[],
     }
 
@@ -331,6 +621,20 @@ kinds! {
         when: "A server or a tenant has used 90% of its connections for a minute (Prometheus: a server, over 85% for \
             5 minutes)",
         runbook: "cannot-connect.md#too-many-connections",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Member,
+            // A pool may use all its connections during a burst.
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Sessions),
+            summary: "a server or a tenant is running out of connections",
+            message: |Parts { place, tenant, rest, .. }| match tenant {
+                Some(tenant) => Some((format!("{tenant} {rest} on {place}"), "")),
+                None => Some((format!("{place} is running out of connections"), rest)),
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "sum without (state) (reeve_pg_connections) / reeve_pg_connections_limit > 0.85",
@@ -346,6 +650,16 @@ kinds! {
         when: "A tenant's transaction has been open for 30 minutes. Migrations count; backups do not. The registry \
             also raises it if three sessions of a tenant's services are idle in transactions over 2 minutes old",
         runbook: "vacuum-blocked.md#end-a-long-transaction",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Sessions),
+            summary: "a long transaction holds locks and keeps vacuum from removing rows",
+            message: |Parts { place, tenant, rest, .. }| Some((format!("{} {rest} on {place}", tenant?), "")),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Agent,
             expr: "reeve_tenant_oldest_transaction_seconds >= 1800",
@@ -360,6 +674,18 @@ kinds! {
     SchemaDrift {
         when: "A tenant's schema differs from what its migrations build, or a file is half-applied",
         runbook: "operation-stuck.md#schema-drift",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Channel,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' schemas differ from what their migrations build",
+            message: |Parts { tenant, rest, .. }| {
+                Some((format!("the schema of {} differs from what its migrations build", tenant?), rest))
+            },
+        },
         prometheus: &[],
     }
 
@@ -367,6 +693,18 @@ kinds! {
         when: "A stream, even a paused one, is 5 minutes or 512 MiB behind. The WAL of all tenants on the server \
             counts",
         runbook: "events-not-delivered.md#a-stream-is-behind",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Streams),
+            summary: "change streams are far behind their databases",
+            message: |Parts { tenant, object, rest, .. }| {
+                Some((format!("change stream {object} of {} {rest}", tenant?), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group, stream) (reeve_cdc_lag_seconds) >= 300
@@ -382,6 +720,19 @@ kinds! {
         when: "For a minute, a stream that is not paused has been failing, waiting or leaving out a table, or its \
             agent has not reported on it",
         runbook: "events-not-delivered.md#a-stream-is-down",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            // A stream pauses briefly for a switchover, or while its sink restarts.
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Streams),
+            summary: "change streams have failed or stopped: their sinks get no changes",
+            message: |Parts { tenant, object, rest, .. }| {
+                Some((format!("change stream {object} of {} {rest}", tenant?), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group, stream) (reeve_cdc_stream_down) == 1",
@@ -395,6 +746,18 @@ kinds! {
     WalArchiveStalled {
         when: "A primary cannot store its WAL or a base backup, or has not reported on that for 25 minutes",
         runbook: "wal-archive.md#archiving-has-stalled",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a group cannot archive its WAL or take a base backup",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("{place} cannot archive its WAL or take a base backup"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             // Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for
             // good. The delay allows for a first base backup.
@@ -412,6 +775,16 @@ kinds! {
         when: "The archive lacks a segment that the primary no longer has. The agent checks every 5 minutes. A \
             segment that a verification found damaged counts as missing",
         runbook: "wal-archive.md#a-segment-is-missing",
+        registry: RegistryRule {
+            since: RELEASE_0_1,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a WAL archive has a gap: times between the gap and the next base backup cannot be restored",
+            message: |Parts { place, rest, .. }| Some((format!("the WAL archive of {place} has a gap"), rest)),
+        },
         prometheus: &[],
     }
 
@@ -419,12 +792,36 @@ kinds! {
         when: "Records have had no signed checkpoint for two intervals, or a requested checkpoint has failed. The \
             condition must last a minute",
         runbook: "audit-delayed.md#checkpoints-are-not-signed",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Registry,
+            // An idle fleet writes no checkpoints, so the first change after a long idle period makes a checkpoint
+            // overdue at once. The leader normally signs that checkpoint within seconds.
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the audit logs have not been signed on schedule",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[],
     }
 
     CollationVersionsDiffer {
         when: "A group's members report different ICU or libc collation versions",
         runbook: "data-damaged.md#collation-versions-differ",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a group's members may sort text differently: a standby may give wrong results",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("the members of {place} may sort text differently"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_collations_differ) == 1",
@@ -438,6 +835,18 @@ kinds! {
     EncryptionMissing {
         when: "Encryption at rest is required, but a member's encryption is neither detected nor attested",
         runbook: "data-exposed.md#encryption-is-missing",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a group does not have the encryption at rest that is required of it",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("{place} lacks the required encryption at rest"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_encryption_missing) == 1",
@@ -453,6 +862,16 @@ kinds! {
         when: "A tenant's last restore, undelete or recovery failed, including a restore with `--as`. Cancelled \
             restores and failed imports do not count",
         runbook: "restore-failed.md#correct-the-cause",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a tenant could not be restored",
+            message: |Parts { tenant, rest, .. }| Some((format!("{} could not be restored", tenant?), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_restores_failed) > 0",
@@ -467,6 +886,18 @@ kinds! {
         when: "In the last hour, a logging setting was changed, the catalogs changed without a logged statement, or \
             audited tables could go unrecorded",
         runbook: "audit-damaged.md#logging-was-changed",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "PostgreSQL's audit logging was changed or bypassed",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("audit logging was changed or bypassed on {place}"), rest))
+            },
+        },
         prometheus: &[],
     }
 
@@ -474,12 +905,34 @@ kinds! {
         when: "In the last hour, a member's records were lost or its chain broke. The subject `audit-checkpoints` \
             means a missing or altered checkpoint",
         runbook: "audit-damaged.md#a-gap-in-a-members-records",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::MemberOrCheckpoints,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "some of PostgreSQL's audit records were lost",
+            message: |Parts { place, rest, .. }| Some((format!("audit records of {place} were lost"), rest)),
+        },
         prometheus: &[],
     }
 
     AuditLogSilent {
         when: "A running agent has sent no audit report for 90 s. It should send one every 5 s",
         runbook: "audit-delayed.md#an-agent-sends-no-audit-reports",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Member,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a member has stopped reporting PostgreSQL's audit records",
+            message: |Parts { place, .. }| {
+                Some((format!("{place} has stopped reporting PostgreSQL's audit records"), ""))
+            },
+        },
         prometheus: &[],
     }
 
@@ -487,18 +940,52 @@ kinds! {
         when: "None of a member's records has reached the store for 30 s. Without any store, `BackupStoreMissing` \
             fires instead",
         runbook: "audit-delayed.md#the-audit-store-fails",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "PostgreSQL's audit records cannot be stored",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("the audit records of {place} cannot be stored"), rest))
+            },
+        },
         prometheus: &[],
     }
 
     AuditForwardingStalled {
         when: "Forwarding to the SIEM has failed for a minute",
         runbook: "audit-delayed.md#forwarding-fails",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Registry,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "audit records cannot be forwarded to the SIEM",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[],
     }
 
     BackupCopyBehind {
         when: "A store's copy is over 30 minutes behind, or cannot be written",
         runbook: "backups-failing.md#the-second-copy",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Store,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the copy of a backup store is not up to date",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("{place} is not up to date with its original"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, store) (reeve_backup_copy_lag_seconds) > 1800",
@@ -512,6 +999,19 @@ kinds! {
     RestartPending {
         when: "PostgreSQL's program files were replaced, and it has not restarted for 30 s (Prometheus: 5 minutes)",
         runbook: "postgresql-down.md#a-restart-is-pending",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Group,
+            // An automatic restart after an update normally finishes within this time.
+            delay_ms: 30 * SECOND,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "PostgreSQL was updated, and needs a restart",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("PostgreSQL of {place} was updated and needs a restart {rest}"), ""))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_restart_pending) > 0",
@@ -525,12 +1025,32 @@ kinds! {
     KeyChangeStalled {
         when: "For an hour, a key change has been incomplete or overdue, or a key file has been left on a node",
         runbook: "certificates-and-keys.md#a-key-change-has-stalled",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Registry,
+            delay_ms: HOUR,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a change of keys is overdue or incomplete",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[],
     }
 
     WebhookFailing {
         when: "A webhook has been failing for 5 minutes, or has missed events",
         runbook: "events-not-delivered.md#a-webhook-fails",
+        registry: RegistryRule {
+            since: RELEASE_0_2,
+            per: Per::Webhook,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Webhooks),
+            summary: "lifecycle events do not reach a webhook",
+            message: |Parts { place, rest, .. }| Some((format!("lifecycle events do not reach {place}"), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, webhook) (reeve_webhook_failing_seconds) >= 300 or max by (job, webhook) (reeve_webhook_missed_events) > 0",
@@ -544,24 +1064,72 @@ kinds! {
     DataDamaged {
         when: "A page failed its checksum, or an integrity check found damage",
         runbook: "data-damaged.md#repair-the-damage",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "databases on a member are damaged: queries may fail or give wrong results",
+            message: |Parts { place, of_tenant, rest, .. }| {
+                Some((format!("data{of_tenant} is damaged on {place}"), rest))
+            },
+        },
         prometheus: &[],
     }
 
     IntegrityCheckOverdue {
         when: "No check of a database has finished for twice `integrity.every`, and for at least an hour",
         runbook: "data-damaged.md#checks-are-overdue",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "databases on a member have not been checked on schedule",
+            message: |Parts { place, of_tenant, rest, .. }| {
+                Some((format!("the integrity check{of_tenant} is overdue on {place}"), rest))
+            },
+        },
         prometheus: &[],
     }
 
     KeyProviderFailing {
         when: "A running node has been unable to open the key ring for 30 s",
         runbook: "certificates-and-keys.md#the-key-provider-fails",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Registry,
+            // Long enough for Vault to elect a new leader, and for a node to check the provider again. A node checks a
+            // failing provider every ten seconds.
+            delay_ms: 30 * SECOND,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the key provider cannot open the key ring: a node that stops will be unable to start again",
+            message: |Parts { rest, .. }| {
+                Some(("a registry node would not start again, because its key provider fails".to_owned(), rest))
+            },
+        },
         prometheus: &[],
     }
 
     AuditStoreDamaged {
         when: "The last verification of the stores found problems that no admin has accepted",
         runbook: "audit-damaged.md#the-audit-store-is-damaged",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Registry,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "signed audit records are missing from the audit stores, or were changed",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job) (reeve_audit_store_problems) > 0",
@@ -577,6 +1145,16 @@ kinds! {
         when: "The last verification could not read a store, or none has finished for two intervals (at least 2 \
             hours). The condition must last a minute",
         runbook: "audit-delayed.md#the-stores-are-not-verified",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Registry,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the audit stores cannot be verified: a loss would go unnoticed",
+            message: |Parts { rest, .. }| Some(("the audit stores cannot be verified".to_owned(), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job) (reeve_audit_store_unverified) > 0",
@@ -590,6 +1168,19 @@ kinds! {
     ExternalServerUnusable {
         when: "The acting agent has been unable to use its server for a minute, and no spare has taken over",
         runbook: "postgresql-down.md#an-external-server-is-unusable",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Group,
+            // A failover by the server's provider usually ends within this time.
+            delay_ms: MINUTE,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "the agent cannot use its external server: operations, backups and checks have stopped",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("the external server of {place} cannot be used"), rest))
+            },
+        },
         prometheus: &[],
     }
 
@@ -597,6 +1188,18 @@ kinds! {
         when: "An external group's spare agent has been unable to take over for a minute, unless only its priority \
             prevents that",
         runbook: "standby-down.md#a-spare-agent-is-down",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Member,
+            delay_ms: MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a spare agent is not ready to take over its external group",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("spare {place} could not take over"), after_group(rest)))
+            },
+        },
         prometheus: &[],
     }
 
@@ -604,18 +1207,56 @@ kinds! {
         when: "An online move has come no closer to its switch for 15 minutes. Waiting for `reeve tenant switch` or \
             a maintenance window does not count",
         runbook: "operation-stuck.md#a-stalled-move",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Group,
+            // A move may fall behind during a burst of writes, and a long query may delay its switch to the target
+            // group.
+            delay_ms: 15 * MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "online moves do not catch up, or cannot switch",
+            message: |Parts { tenant, object, rest, .. }| {
+                Some((format!("the online move {object} of {} {rest}", tenant?), ""))
+            },
+        },
         prometheus: &[],
     }
 
     EmergencyAccess {
         when: "A person started `reeve-agent psql` in the last hour",
         runbook: "data-exposed.md#a-superuser-session",
+        registry: RegistryRule {
+            since: RELEASE_0_3,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a person has opened psql as superuser on a member",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("a person has opened psql as superuser on {place}"), rest))
+            },
+        },
         prometheus: &[],
     }
 
     ServerReverted {
         when: "A primary's WAL ends before a position that the registry or the WAL archive has seen",
         runbook: "went-back-in-time.md#choose-how-to-continue",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a primary went back in time: it is closed to its tenants",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("the primary of {place} went back in time and is closed"), rest))
+            },
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_group_reverted) > 0",
@@ -631,6 +1272,18 @@ kinds! {
         when: "The registry was restored from a backup, and a group's server or WAL archive has a tenant database \
             that the registry does not know",
         runbook: "restore-failed.md#an-unknown-database",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a tenant's database is unknown to the registry",
+            message: |Parts { place, rest, .. }| {
+                Some((format!("{place} has a database that the registry does not know"), rest))
+            },
+        },
         prometheus: &[],
     }
 
@@ -638,6 +1291,16 @@ kinds! {
         when: "A restore, a drill or a verification could not read a base backup, and no full base backup has \
             finished since",
         runbook: "wal-archive.md#a-base-backup-is-damaged",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a base backup is damaged, and has not been replaced yet",
+            message: |Parts { place, rest, .. }| Some((format!("a base backup of {place} is damaged"), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group) (reeve_base_backup_damaged) > 0",
@@ -651,18 +1314,48 @@ kinds! {
     SequenceNearLimit {
         when: "A tenant's sequence has used 75% of its values",
         runbook: "sequence-ending.md#widen-the-column",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' sequences have used three quarters of their values",
+            message: |Parts { tenant, rest, .. }| Some((format!("{} is running out of ids", tenant?), rest)),
+        },
         prometheus: &[],
     }
 
     SequenceEnding {
         when: "A tenant's sequence has used 95% of its values",
         runbook: "sequence-ending.md#if-inserts-already-fail",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' sequences are at or near their end: inserts fail, or soon will",
+            message: |Parts { tenant, rest, .. }| Some((format!("{} is running out of ids", tenant?), rest)),
+        },
         prometheus: &[],
     }
 
     ApplicationErrors {
         when: "A tenant's errors of one cause were frequent in the last 2 minutes",
         runbook: "statements-failing.md#remove-the-cause",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' statements keep failing",
+            message: |Parts { tenant, rest, .. }| Some((format!("statements of {} keep failing", tenant?), rest)),
+        },
         prometheus: &[],
     }
 
@@ -670,12 +1363,36 @@ kinds! {
         when: "A tenant's session has waited a minute for a lock. Or sessions have kept waiting and timing out for a \
             minute, behind a transaction that is over a minute old",
         runbook: "lock-waits.md#end-the-blocker",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: Some(Related::Sessions),
+            summary: "tenants' sessions have waited a minute for a lock",
+            message: |Parts { place, tenant, rest, .. }| {
+                Some((format!("sessions of {} have waited a minute for a lock on {place}", tenant?), rest))
+            },
+        },
         prometheus: &[],
     }
 
     VacuumBlocked {
         when: "An old snapshot, a replication slot or a prepared transaction keeps vacuum from removing rows",
         runbook: "vacuum-blocked.md#release-what-holds-vacuum-back",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Member,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Cause,
+            related: None,
+            summary: "a snapshot, a slot or a prepared transaction holds vacuum back",
+            message: |Parts { place, of_tenant, rest, .. }| {
+                Some((format!("vacuum{of_tenant} is held back on {place}"), rest))
+            },
+        },
         prometheus: &[],
     }
 
@@ -683,18 +1400,49 @@ kinds! {
         when: "For 5 minutes, a replication slot that Reeve did not create has had no consumer and has retained over \
             1 GiB of WAL",
         runbook: "disk-full.md#the-wal-fills-the-disk",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Member,
+            // The slot's consumer may be restarting.
+            delay_ms: 5 * MINUTE,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a replication slot without a consumer retains much WAL",
+            message: |Parts { place, rest, .. }| Some((format!("{place} cannot remove old WAL"), rest)),
+        },
         prometheus: &[],
     }
 
     SequenceBehind {
         when: "Inserts keep violating a unique key that a sequence fills",
         runbook: "sequence-ending.md#advance-the-sequence",
+        registry: RegistryRule {
+            since: RELEASE_0_4,
+            per: Per::Group,
+            delay_ms: 0,
+            severity: Severity::Warning,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "tenants' sequences return ids that rows already have: inserts fail",
+            message: |Parts { tenant, rest, .. }| Some((format!("inserts of {} keep failing", tenant?), rest)),
+        },
         prometheus: &[],
     }
 
     RegistryLoopFailing {
         when: "A background loop has panicked or ended in the last hour",
         runbook: "registry-node.md#a-background-loop-crashes",
+        registry: RegistryRule {
+            since: RELEASE_0_5,
+            per: Per::Registry,
+            delay_ms: 0,
+            severity: Severity::Critical,
+            tenants: Tenants::Affected,
+            related: None,
+            summary: "a background loop of the registry has crashed: its work may not be done",
+            message: |Parts { summary, rest, .. }| Some((summary.to_owned(), rest)),
+        },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "reeve_loop_failing == 1",
@@ -703,223 +1451,5 @@ kinds! {
             summary: "The loop {{ $labels.loop }} of {{ $labels.instance }} has crashed",
             description: "The node starts it again, but its work may not be done.",
         }],
-    }
-}
-
-impl Kind {
-    /// The lowest cluster version at which an alert of this kind may be raised.
-    pub(crate) fn since(self) -> u32 {
-        match self {
-            Kind::AgentSilent
-            | Kind::CredentialOverdue
-            | Kind::IsolationAuditStale
-            | Kind::IsolationFindingCritical
-            | Kind::IsolationFindingWarning
-            | Kind::OperationStuck
-            | Kind::PostgresDown
-            | Kind::TenantsNotReady
-            | Kind::Test
-            | Kind::TransactionIdsAging
-            | Kind::TransactionIdsEnding => OLDEST,
-            Kind::BackupOverdue
-            | Kind::BackupStoreMissing
-            | Kind::GroupWithoutPrimary
-            | Kind::NoSafeStandby
-            | Kind::RestoreDrillFailed
-            | Kind::RolloutStuck
-            | Kind::SchemaDrift
-            | Kind::StandbyDown
-            | Kind::WalArchiveStalled
-            | Kind::WalSegmentMissing => RELEASE_0_1,
-            Kind::AuditCheckpointOverdue
-            | Kind::AuditForwardingStalled
-            | Kind::AuditLogGap
-            | Kind::AuditLogSilent
-            | Kind::AuditLoggingChanged
-            | Kind::AuditRecordsNotStored
-            | Kind::BackupCopyBehind
-            | Kind::CollationVersionsDiffer
-            | Kind::ConnectionsNearLimit
-            | Kind::DiskAlmostFull
-            | Kind::DiskSpaceLow
-            | Kind::EncryptionMissing
-            | Kind::KeyChangeStalled
-            | Kind::LongTransaction
-            | Kind::QuotaNearLimit
-            | Kind::QuotaReached
-            | Kind::RestartPending
-            | Kind::RestoreFailed
-            | Kind::StreamDown
-            | Kind::StreamLagging
-            | Kind::WebhookFailing => RELEASE_0_2,
-            Kind::AuditStoreDamaged
-            | Kind::AuditStoreNotVerified
-            | Kind::DataDamaged
-            | Kind::IntegrityCheckOverdue
-            | Kind::ExternalServerUnusable
-            | Kind::SpareAgentDown
-            | Kind::MoveStalled
-            | Kind::EmergencyAccess
-            | Kind::KeyProviderFailing => RELEASE_0_3,
-            Kind::SequenceNearLimit | Kind::SequenceEnding | Kind::SequenceBehind => RELEASE_0_4,
-            Kind::ApplicationErrors => RELEASE_0_4,
-            Kind::LongLockWait | Kind::VacuumBlocked | Kind::ReplicationSlotInactive => RELEASE_0_4,
-            Kind::ServerReverted | Kind::UnknownDatabase | Kind::BaseBackupDamaged => RELEASE_0_4,
-            Kind::RegistryLoopFailing => RELEASE_0_5,
-        }
-    }
-
-    /// The severity of alerts of this kind.
-    pub fn severity(self) -> Severity {
-        match self {
-            Kind::AgentSilent
-            | Kind::GroupWithoutPrimary
-            | Kind::ServerReverted
-            | Kind::PostgresDown
-            | Kind::TenantsNotReady
-            | Kind::DataDamaged
-            | Kind::KeyProviderFailing
-            | Kind::RegistryLoopFailing
-            | Kind::IsolationFindingCritical
-            | Kind::IsolationAuditStale
-            | Kind::AuditLoggingChanged
-            | Kind::AuditLogGap
-            | Kind::AuditStoreDamaged
-            | Kind::BackupOverdue
-            | Kind::RestoreDrillFailed
-            | Kind::DiskAlmostFull
-            | Kind::QuotaReached
-            | Kind::SequenceEnding
-            | Kind::RestoreFailed
-            | Kind::WalArchiveStalled
-            | Kind::BaseBackupDamaged
-            | Kind::ExternalServerUnusable
-            | Kind::TransactionIdsEnding => Severity::Critical,
-            Kind::IsolationFindingWarning
-            | Kind::TransactionIdsAging
-            | Kind::ApplicationErrors
-            | Kind::NoSafeStandby
-            | Kind::StandbyDown
-            | Kind::RestartPending
-            | Kind::AuditLogSilent
-            | Kind::AuditRecordsNotStored
-            | Kind::AuditForwardingStalled
-            | Kind::OperationStuck
-            | Kind::DiskSpaceLow
-            | Kind::SequenceNearLimit
-            | Kind::SequenceBehind
-            | Kind::QuotaNearLimit
-            | Kind::ConnectionsNearLimit
-            | Kind::LongTransaction
-            | Kind::LongLockWait
-            | Kind::VacuumBlocked
-            | Kind::ReplicationSlotInactive
-            | Kind::StreamDown
-            | Kind::StreamLagging
-            | Kind::RolloutStuck
-            | Kind::WebhookFailing
-            | Kind::SchemaDrift
-            | Kind::CollationVersionsDiffer
-            | Kind::EncryptionMissing
-            | Kind::IntegrityCheckOverdue
-            | Kind::CredentialOverdue
-            | Kind::AuditCheckpointOverdue
-            | Kind::AuditStoreNotVerified
-            | Kind::BackupStoreMissing
-            | Kind::BackupCopyBehind
-            | Kind::WalSegmentMissing
-            | Kind::KeyChangeStalled
-            | Kind::SpareAgentDown
-            | Kind::MoveStalled
-            | Kind::UnknownDatabase
-            | Kind::EmergencyAccess
-            | Kind::Test => Severity::Warning,
-        }
-    }
-
-    /// A one-line description of the kind.
-    pub fn summary(self) -> &'static str {
-        match self {
-            Kind::AgentSilent => {
-                "an agent has stopped sending heartbeats: its PostgreSQL server is unmanaged"
-            }
-            Kind::PostgresDown => {
-                "PostgreSQL does not respond to its agent: its tenants' databases are unavailable"
-            }
-            Kind::TenantsNotReady => "services cannot connect to the databases of active tenants",
-            Kind::IsolationFindingCritical => "tenant isolation is broken: a tenant's data may be exposed",
-            Kind::IsolationFindingWarning => "one layer of tenant isolation is weaker than it should be",
-            Kind::IsolationAuditStale => "the isolation check has not completed recently",
-            Kind::TransactionIdsEnding => {
-                "PostgreSQL will soon refuse writes to prevent transaction ID wraparound"
-            }
-            Kind::TransactionIdsAging => "vacuum is not freezing old rows fast enough",
-            Kind::AuditLoggingChanged => "PostgreSQL's audit logging was changed or bypassed",
-            Kind::AuditLogGap => "some of PostgreSQL's audit records were lost",
-            Kind::EmergencyAccess => "a person has opened psql as superuser on a member",
-            Kind::AuditLogSilent => "a member has stopped reporting PostgreSQL's audit records",
-            Kind::AuditRecordsNotStored => "PostgreSQL's audit records cannot be stored",
-            Kind::AuditForwardingStalled => "audit records cannot be forwarded to the SIEM",
-            Kind::OperationStuck => "operations are stuck and need an operator",
-            Kind::CredentialOverdue => "credentials are overdue for rotation",
-            Kind::DiskSpaceLow => "a disk is running out of space",
-            Kind::DiskAlmostFull => "a disk is about to be full: writes to it will fail",
-            Kind::SequenceNearLimit => "tenants' sequences have used three quarters of their values",
-            Kind::SequenceEnding => "tenants' sequences are at or near their end: inserts fail, or soon will",
-            Kind::SequenceBehind => "tenants' sequences return ids that rows already have: inserts fail",
-            Kind::QuotaNearLimit => "tenants' databases are close to their size quotas",
-            Kind::QuotaReached => "tenants' databases have reached their size quotas",
-            Kind::ConnectionsNearLimit => "a server or a tenant is running out of connections",
-            Kind::LongTransaction => "a long transaction holds locks and keeps vacuum from removing rows",
-            Kind::LongLockWait => "tenants' sessions have waited a minute for a lock",
-            Kind::VacuumBlocked => "a snapshot, a slot or a prepared transaction holds vacuum back",
-            Kind::ReplicationSlotInactive => "a replication slot without a consumer retains much WAL",
-            Kind::WebhookFailing => "lifecycle events do not reach a webhook",
-            Kind::StreamDown => "change streams have failed or stopped: their sinks get no changes",
-            Kind::StreamLagging => "change streams are far behind their databases",
-            Kind::RolloutStuck => "a rollout was paused by failures, or makes no progress",
-            Kind::SchemaDrift => "tenants' schemas differ from what their migrations build",
-            Kind::EncryptionMissing => "a group does not have the encryption at rest that is required of it",
-            Kind::CollationVersionsDiffer => {
-                "a group's members may sort text differently: a standby may give wrong results"
-            }
-            Kind::KeyChangeStalled => "a change of keys is overdue or incomplete",
-            Kind::RegistryLoopFailing => {
-                "a background loop of the registry has crashed: its work may not be done"
-            }
-            Kind::KeyProviderFailing => {
-                "the key provider cannot open the key ring: a node that stops will be unable to start again"
-            }
-            Kind::AuditCheckpointOverdue => "the audit logs have not been signed on schedule",
-            Kind::DataDamaged => "databases on a member are damaged: queries may fail or give wrong results",
-            Kind::IntegrityCheckOverdue => "databases on a member have not been checked on schedule",
-            Kind::AuditStoreDamaged => {
-                "signed audit records are missing from the audit stores, or were changed"
-            }
-            Kind::AuditStoreNotVerified => "the audit stores cannot be verified: a loss would go unnoticed",
-            Kind::ExternalServerUnusable => {
-                "the agent cannot use its external server: operations, backups and checks have stopped"
-            }
-            Kind::SpareAgentDown => "a spare agent is not ready to take over its external group",
-            Kind::MoveStalled => "online moves do not catch up, or cannot switch",
-            Kind::UnknownDatabase => "a tenant's database is unknown to the registry",
-            Kind::ApplicationErrors => "tenants' statements keep failing",
-            Kind::Test => "this is a test of alert delivery",
-            Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
-            Kind::ServerReverted => "a primary went back in time: it is closed to its tenants",
-            Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
-            Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
-            Kind::RestartPending => "PostgreSQL was updated, and needs a restart",
-            Kind::BackupStoreMissing => "a region has no backup store",
-            Kind::BackupCopyBehind => "the copy of a backup store is not up to date",
-            Kind::BackupOverdue => "tenants have missed their scheduled backups",
-            Kind::RestoreDrillFailed => "a backup could not be restored in a drill",
-            Kind::RestoreFailed => "a tenant could not be restored",
-            Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
-            Kind::WalSegmentMissing => {
-                "a WAL archive has a gap: times between the gap and the next base backup cannot be restored"
-            }
-            Kind::BaseBackupDamaged => "a base backup is damaged, and has not been replaced yet",
-        }
     }
 }

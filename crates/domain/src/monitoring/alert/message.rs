@@ -3,7 +3,7 @@
 //! Messages are never stored. A stored alert refers to tenants only by id, so that an erased tenant's name does not
 //! survive in it.
 
-use super::{Alert, Kind};
+use super::{Alert, Kind, Per, Tenants};
 use crate::backup::deleted;
 use crate::ids::{FindingId, TenantId};
 use crate::machine::state::State;
@@ -83,70 +83,16 @@ pub enum Subject {
 impl Alert {
     /// The type of this alert's subject.
     pub fn subject_type(&self) -> Subject {
-        match self.kind {
-            Kind::DiskSpaceLow | Kind::DiskAlmostFull if self.subject.starts_with("store/") => Subject::Store,
-            Kind::AuditLogGap if self.subject == STORED_CHECKPOINTS => Subject::Registry,
-            Kind::AgentSilent
-            | Kind::PostgresDown
-            | Kind::StandbyDown
-            | Kind::SpareAgentDown
-            | Kind::IsolationFindingCritical
-            | Kind::IsolationFindingWarning
-            | Kind::IsolationAuditStale
-            | Kind::DiskSpaceLow
-            | Kind::DiskAlmostFull
-            | Kind::ConnectionsNearLimit
-            | Kind::LongTransaction
-            | Kind::LongLockWait
-            | Kind::VacuumBlocked
-            | Kind::ReplicationSlotInactive
-            | Kind::AuditLoggingChanged
-            | Kind::AuditLogGap
-            | Kind::AuditLogSilent
-            | Kind::AuditRecordsNotStored
-            | Kind::EmergencyAccess
-            | Kind::DataDamaged
-            | Kind::IntegrityCheckOverdue => Subject::Member,
-            Kind::TenantsNotReady
-            | Kind::TransactionIdsEnding
-            | Kind::TransactionIdsAging
-            | Kind::OperationStuck
-            | Kind::ApplicationErrors
-            | Kind::CredentialOverdue
-            | Kind::GroupWithoutPrimary
-            | Kind::ServerReverted
-            | Kind::NoSafeStandby
-            | Kind::BackupOverdue
-            | Kind::RestoreDrillFailed
-            | Kind::RestoreFailed
-            | Kind::QuotaNearLimit
-            | Kind::QuotaReached
-            | Kind::SequenceNearLimit
-            | Kind::SequenceEnding
-            | Kind::SequenceBehind
-            | Kind::StreamLagging
-            | Kind::StreamDown
-            | Kind::WalArchiveStalled
-            | Kind::WalSegmentMissing
-            | Kind::BaseBackupDamaged
-            | Kind::CollationVersionsDiffer
-            | Kind::EncryptionMissing
-            | Kind::UnknownDatabase
-            | Kind::RestartPending
-            | Kind::ExternalServerUnusable
-            | Kind::MoveStalled => Subject::Group,
-            Kind::RolloutStuck | Kind::SchemaDrift => Subject::Channel,
-            Kind::BackupCopyBehind => Subject::Store,
-            Kind::BackupStoreMissing => Subject::Region,
-            Kind::WebhookFailing => Subject::Webhook,
-            Kind::Test
-            | Kind::AuditCheckpointOverdue
-            | Kind::AuditForwardingStalled
-            | Kind::AuditStoreDamaged
-            | Kind::AuditStoreNotVerified
-            | Kind::KeyChangeStalled
-            | Kind::RegistryLoopFailing
-            | Kind::KeyProviderFailing => Subject::Registry,
+        match self.kind.rule().per {
+            Per::MemberOrStore if self.subject.starts_with("store/") => Subject::Store,
+            Per::MemberOrCheckpoints if self.subject == STORED_CHECKPOINTS => Subject::Registry,
+            Per::Member | Per::MemberOrStore | Per::MemberOrCheckpoints => Subject::Member,
+            Per::Group => Subject::Group,
+            Per::Channel => Subject::Channel,
+            Per::Store => Subject::Store,
+            Per::Region => Subject::Region,
+            Per::Webhook => Subject::Webhook,
+            Per::Registry => Subject::Registry,
         }
     }
 
@@ -158,14 +104,11 @@ impl Alert {
     /// Parses the first tenant out of `detail`. An alert that was stored before cluster version 12 has no `tenant`
     /// field.
     fn tenant_before_0_4(&self, state: &State) -> Option<TenantId> {
-        match self.kind {
-            Kind::IsolationFindingCritical | Kind::IsolationFindingWarning => {
-                let first_word = self.first_item().split(' ').next();
-                let id = first_word.and_then(|word| FindingId::parse(word).ok());
-                id.and_then(|id| state.findings.get(&id)?.tenant.clone())
-            }
-            _ => self.item().tenant,
+        if !matches!(self.kind, Kind::IsolationFindingCritical | Kind::IsolationFindingWarning) {
+            return self.item().tenant;
         }
+        let id = FindingId::parse(self.first_item().split(' ').next()?).ok()?;
+        state.findings.get(&id)?.tenant.clone()
     }
 
     /// Looks up the alert's tenants and its group.
@@ -196,15 +139,10 @@ impl Alert {
     /// Whether the alert affects only the tenants in `names`. If not, it may affect every tenant of its group or
     /// channel.
     pub fn lists_all_tenants(&self, names: &Names) -> bool {
-        match self.count {
-            // Wraparound in one database stops the whole server.
-            _ if self.kind == Kind::TransactionIdsEnding => false,
-            // These alerts name the tenant that causes a problem for the whole server.
-            _ if matches!(self.kind, Kind::VacuumBlocked | Kind::DiskSpaceLow | Kind::DiskAlmostFull) => {
-                false
-            }
-            0 | 1 => names.tenant.is_some(),
-            count => self.tenants.len() == count as usize,
+        match (self.kind.rule().tenants, self.count) {
+            (Tenants::Cause, _) => false,
+            (Tenants::Affected | Tenants::Worst, 0 | 1) => names.tenant.is_some(),
+            (Tenants::Affected | Tenants::Worst, count) => self.tenants.len() == count as usize,
         }
     }
 
@@ -267,85 +205,16 @@ impl Alert {
         }
     }
 
-    /// The two parts of the message: the problem and its cause. Returns `None` if the message must name a tenant but
-    /// the alert's detail has no tenant.
-    #[rustfmt::skip]
-    fn problem_and_cause(&self, names: &Names) -> Option<(String, &str)> {
-        let (place, Item { object, rest, .. }) = (self.place(names), self.item());
+    /// The two parts of the message, as the kind declares them: the problem and its cause.
+    fn problem_and_cause(&self, names: &Names) -> Option<(String, String)> {
+        let (rule, place, Item { object, rest, .. }) = (self.kind.rule(), self.place(names), self.item());
         let name = names.slug.as_ref().map(Slug::as_str).or(names.tenant.as_ref().map(TenantId::as_str));
         let tenant = name.map(|name| format!("tenant {name}"));
         let tenant = tenant.as_deref();
         let of_tenant = tenant.map(|tenant| format!(" of {tenant}")).unwrap_or_default();
-        let temp_files = tenant.map(|tenant| format!(" while {tenant} holds large temporary files")).unwrap_or_default();
-        // Drop the detail's prefix "of group NAME: ", because `place` already names the group.
-        let after_group = rest.split_once(": ").map_or("", |(_, cause)| cause);
-        Some(match self.kind {
-            Kind::AgentSilent => (format!("the agent of {place} has stopped sending heartbeats"), ""),
-            Kind::PostgresDown => (format!("PostgreSQL on {place} does not respond to its agent"), ""),
-            Kind::StandbyDown => (format!("standby {place} is down"), after_group),
-            Kind::SpareAgentDown => (format!("spare {place} could not take over"), after_group),
-            Kind::ExternalServerUnusable => (format!("the external server of {place} cannot be used"), rest),
-            Kind::GroupWithoutPrimary => (format!("{place} has no primary, so its tenants cannot write"), rest),
-            Kind::ServerReverted => (format!("the primary of {place} went back in time and is closed"), rest),
-            Kind::NoSafeStandby => (format!("{place} cannot fail over automatically if it loses its primary"), ""),
-            Kind::RestartPending => (format!("PostgreSQL of {place} was updated and needs a restart {rest}"), ""),
-            Kind::TenantsNotReady => (format!("services cannot connect to {}", tenant?), explain(rest)),
-            Kind::IsolationFindingCritical => (format!("the isolation{of_tenant} is broken on {place}{}", finding(rest)), ""),
-            Kind::IsolationFindingWarning => (format!("the isolation{of_tenant} is weakened on {place}{}", finding(rest)), ""),
-            Kind::IsolationAuditStale => (format!("the isolation check on {place} has not completed recently"), ""),
-            Kind::TransactionIdsEnding => (
-                format!("{place} will soon refuse writes, because {} has unfrozen rows that are {rest}", tenant.unwrap_or("its server")),
-                "",
-            ),
-            Kind::TransactionIdsAging => (format!("{} has unfrozen rows that are {rest}", tenant.unwrap_or(&place)), ""),
-            Kind::OperationStuck => (format!("operation {object} of {} is stuck and needs an operator", tenant?), ""),
-            Kind::MoveStalled => (format!("the online move {object} of {} {rest}", tenant?), ""),
-            Kind::UnknownDatabase => (format!("{place} has a database that the registry does not know"), rest),
-            Kind::StreamDown | Kind::StreamLagging => (format!("change stream {object} of {} {rest}", tenant?), ""),
-            Kind::CredentialOverdue => (format!("the password of {} is overdue for rotation", tenant?), ""),
-            Kind::SequenceNearLimit | Kind::SequenceEnding => (format!("{} is running out of ids", tenant?), rest),
-            Kind::SequenceBehind => (format!("inserts of {} keep failing", tenant?), rest),
-            Kind::QuotaNearLimit | Kind::QuotaReached => (format!("{} {rest}", tenant?), ""),
-            Kind::LongTransaction => (format!("{} {rest} on {place}", tenant?), ""),
-            Kind::LongLockWait => (format!("sessions of {} have waited a minute for a lock on {place}", tenant?), rest),
-            Kind::VacuumBlocked => (format!("vacuum{of_tenant} is held back on {place}"), rest),
-            Kind::ReplicationSlotInactive => (format!("{place} cannot remove old WAL"), rest),
-            Kind::ConnectionsNearLimit => match tenant {
-                Some(tenant) => (format!("{tenant} {rest} on {place}"), ""),
-                None => (format!("{place} is running out of connections"), rest),
-            },
-            Kind::DiskSpaceLow => (format!("{place} is running out of disk space{temp_files}"), rest),
-            Kind::DiskAlmostFull => (format!("a disk of {place} is about to be full{temp_files}"), rest),
-            Kind::DataDamaged => (format!("data{of_tenant} is damaged on {place}"), rest),
-            Kind::IntegrityCheckOverdue => (format!("the integrity check{of_tenant} is overdue on {place}"), rest),
-            Kind::ApplicationErrors => (format!("statements of {} keep failing", tenant?), rest),
-            Kind::BackupOverdue => (format!("{} has missed its scheduled backup", tenant?), rest),
-            Kind::RestoreDrillFailed => (format!("a backup of {} could not be restored in a drill", tenant?), rest),
-            Kind::RestoreFailed => (format!("{} could not be restored", tenant?), rest),
-            Kind::BackupStoreMissing => (format!("{place} has no backup store"), rest),
-            Kind::BackupCopyBehind => (format!("{place} is not up to date with its original"), rest),
-            Kind::WalArchiveStalled => (format!("{place} cannot archive its WAL or take a base backup"), rest),
-            Kind::WalSegmentMissing => (format!("the WAL archive of {place} has a gap"), rest),
-            Kind::BaseBackupDamaged => (format!("a base backup of {place} is damaged"), rest),
-            Kind::RolloutStuck => (format!("a rollout of {place} is stuck"), rest),
-            Kind::SchemaDrift => (format!("the schema of {} differs from what its migrations build", tenant?), rest),
-            Kind::CollationVersionsDiffer => (format!("the members of {place} may sort text differently"), rest),
-            Kind::EncryptionMissing => (format!("{place} lacks the required encryption at rest"), rest),
-            Kind::WebhookFailing => (format!("lifecycle events do not reach {place}"), rest),
-            Kind::AuditLoggingChanged => (format!("audit logging was changed or bypassed on {place}"), rest),
-            Kind::EmergencyAccess => (format!("a person has opened psql as superuser on {place}"), rest),
-            Kind::AuditLogGap => (format!("audit records of {place} were lost"), rest),
-            Kind::AuditLogSilent => (format!("{place} has stopped reporting PostgreSQL's audit records"), ""),
-            Kind::AuditRecordsNotStored => (format!("the audit records of {place} cannot be stored"), rest),
-            Kind::KeyProviderFailing => ("a registry node would not start again, because its key provider fails".to_owned(), rest),
-            Kind::AuditStoreNotVerified => ("the audit stores cannot be verified".to_owned(), rest),
-            Kind::AuditForwardingStalled
-            | Kind::AuditCheckpointOverdue
-            | Kind::AuditStoreDamaged
-            | Kind::KeyChangeStalled
-            | Kind::RegistryLoopFailing
-            | Kind::Test => (self.kind.summary().to_owned(), rest),
-        })
+        let parts =
+            Parts { summary: rule.summary, place: &place, tenant, of_tenant: &of_tenant, object, rest };
+        (rule.message)(parts).map(|(problem, cause)| (problem, cause.to_owned()))
     }
 
     /// The detail without its count.
@@ -357,12 +226,28 @@ impl Alert {
     }
 
     fn item(&self) -> Item<'_> {
-        match self.kind {
-            // The detail of a test alert is free text from an operator, so do not parse it.
-            Kind::Test => Item::without_tenant(self.first_item()),
-            _ => Item::parse(self.first_item()),
+        // The detail of a test alert is free text from an operator, so do not parse it.
+        if self.kind == Kind::Test {
+            return Item::without_tenant(self.first_item());
         }
+        Item::parse(self.first_item())
     }
+}
+
+/// What a kind's declaration builds its message from.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parts<'a> {
+    pub summary: &'a str,
+    /// The subject with its noun, such as "member vn-2 of group vn-1".
+    pub place: &'a str,
+    /// The first tenant, as in "tenant cho-ray".
+    pub tenant: Option<&'a str>,
+    /// " of tenant cho-ray", or empty if the alert has no tenant.
+    pub of_tenant: &'a str,
+    /// The id of the operation or the stream that the detail begins with.
+    pub object: &'a str,
+    /// The first item of the detail, without its object and its tenant.
+    pub rest: &'a str,
 }
 
 /// The parts of the first item of a detail.
@@ -393,8 +278,18 @@ impl<'a> Item<'a> {
     }
 }
 
+/// Drops a detail's prefix "of group NAME: ", because the message already names the group.
+pub(super) fn after_group(item: &str) -> &str {
+    item.split_once(": ").map_or("", |(_, cause)| cause)
+}
+
+/// The end of a sentence about a disk, if the alert names a tenant.
+pub(super) fn temp_files(tenant: Option<&str>) -> String {
+    tenant.map(|tenant| format!(" while {tenant} holds large temporary files")).unwrap_or_default()
+}
+
 /// Turns `FINDING RULE SUBJECT` into the end of a sentence.
-fn finding(item: &str) -> String {
+pub(super) fn finding(item: &str) -> String {
     let mut words = item.splitn(3, ' ').skip(1);
     match (words.next().and_then(Rule::parse), words.next()) {
         (Some(rule), Some(subject)) => {
@@ -405,7 +300,7 @@ fn finding(item: &str) -> String {
 }
 
 /// Spells out why a tenant is not ready. The stored label is a word or two.
-fn explain(label: &str) -> &str {
+pub(super) fn explain(label: &str) -> &str {
     let causes = [
         (Cause::Unreachable, "its server does not answer in time"),
         (Cause::TurnedAway, "PostgreSQL refuses its login"),

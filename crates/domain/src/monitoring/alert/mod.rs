@@ -15,7 +15,7 @@ mod report;
 use serde::{Deserialize, Serialize};
 
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
-pub use declaration::{Declaration, Program, PrometheusRule};
+pub use declaration::{Declaration, Per, Program, PrometheusRule, RegistryRule, Related, Tenants};
 pub use kind::Kind;
 pub(crate) use message::FIRST;
 pub use message::{NamedTenant, Names, STORED_CHECKPOINTS, Subject};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, id};
+use super::{Alert, DETAIL_BYTES_MAX, Kind, OPEN_MAX, RESOLVED_MAX, TENANTS_MAX, Tenants, id};
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
 use crate::machine::audit_resource::AuditResource;
 use crate::machine::audit_summary;
@@ -177,17 +177,8 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
 /// has recovered meanwhile. Always false before cluster version 12, because `open.tenant` is then `None`.
 fn has_new_tenant(open: &Alert, raised: &RaisedAlert) -> bool {
     let is_new = |id: &TenantId| open.tenant.as_ref() != Some(id) && !open.tenants.contains(id);
-    // These alerts are about a whole server, and name whichever tenant contributes most at the moment.
-    let is_of_server = matches!(
-        open.kind,
-        Kind::TransactionIdsAging
-            | Kind::TransactionIdsEnding
-            | Kind::VacuumBlocked
-            | Kind::DiskSpaceLow
-            | Kind::DiskAlmostFull
-    );
     open.tenant.is_some()
-        && !is_of_server
+        && open.kind.rule().tenants == Tenants::Affected
         && open.count as usize <= TENANTS_MAX
         && raised.tenant.iter().chain(&raised.tenants).any(is_new)
 }

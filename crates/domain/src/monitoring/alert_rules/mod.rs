@@ -36,42 +36,11 @@ use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::text::clip;
 use crate::values::Name;
 
-/// How long an agent's heartbeats must be missing before an alert is raised. The time is measured from when the
-/// current leader first noticed the silence. It is not measured from the last heartbeat, because a new leader may
-/// never have received a heartbeat from the agent.
-const SILENT_MS: u64 = 60_000;
-/// How long an agent has to restart PostgreSQL before an alert is raised.
-const DOWN_MS: u64 = 15_000;
-/// The grace period for an unusable external server. A failover by the server's provider usually ends within this time.
-const PROVIDER_FAILOVER_MS: u64 = 60_000;
-/// How long a newly started agent has to finish its first round of isolation checks.
-const FIRST_ROUND_MS: u64 = 120_000;
-/// The grace period for a region without a backup store. A setup script adds the store just after the first host has
-/// joined, and that short gap should not raise an alert.
-const FIRST_STORE_MS: u64 = 15_000;
 /// Transaction id ages are rounded down to a multiple of this number. The exact age changes constantly, and each new
 /// detail is written to the Raft log.
 const XID_STEP: u64 = 50_000_000;
 /// An alert is raised once a tenant has been in the "not ready" state for this long.
 const NOT_READY_MS: u64 = 60_000;
-/// The grace period for a pending restart. An automatic restart after an update normally finishes within this time.
-const RESTART_MS: u64 = 30_000;
-const KEY_CHANGE_MS: u64 = 3_600_000;
-/// The grace period for a failing key provider. It is long enough for Vault to elect a new leader, and for a node to
-/// check the provider again. A node checks a failing provider every ten seconds.
-const KEY_PROVIDER_MS: u64 = 30_000;
-/// The grace period for an overdue audit checkpoint. An idle fleet writes no checkpoints, so the first change after a
-/// long idle period makes a checkpoint overdue at once. The leader normally signs that checkpoint within seconds.
-const CHECKPOINT_MS: u64 = 60_000;
-/// The grace period for a stream, which pauses briefly for a switchover or while its sink restarts.
-const STREAM_MS: u64 = 60_000;
-/// The grace period for a stalled move. A move may fall behind during a burst of writes, and a long query may delay
-/// its switch to the target group.
-const MOVE_MS: u64 = 15 * 60_000;
-/// The grace period for connection limits. A pool may use all its connections during a burst.
-const CROWDED_MS: u64 = 60_000;
-/// The grace period for a replication slot whose consumer restarts.
-const SLOT_MS: u64 = 5 * 60_000;
 /// How long a test alert stays open.
 const TEST_MS: u64 = 30_000;
 /// How long a problem must be gone before its alert resolves. The delay keeps a flapping problem from raising its
@@ -473,8 +442,8 @@ fn overdue(
 }
 
 /// Adds the alert about the leader's background loops. `failing` has the names of those that have failed recently.
-pub fn failing_loops(evaluation: &mut AlertEvaluation, state: &State, failing: &[&str]) {
-    if !failing.is_empty() && state.cluster.version >= Kind::RegistryLoopFailing.since() {
+pub fn failing_loops(evaluation: &mut AlertEvaluation, failing: &[&str]) {
+    if !failing.is_empty() {
         evaluation.say(Kind::RegistryLoopFailing, "registry", failing.join(", "));
     }
 }
@@ -491,28 +460,12 @@ pub fn delta(
     let lists_tenants = state.cluster.version >= RELEASE_0_3;
     let stores_first_tenant = state.cluster.version >= RELEASE_0_4;
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
-    for (id, wrong) in &evaluation.wrong {
+    // One kind that is too new for the cluster would get the whole report refused.
+    let is_allowed = |kind: Kind| kind.since() <= state.cluster.version;
+    for (id, wrong) in evaluation.wrong.iter().filter(|(_, wrong)| is_allowed(wrong.kind)) {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
-        let delay = match wrong.kind {
-            Kind::AgentSilent | Kind::StandbyDown | Kind::NoSafeStandby => SILENT_MS,
-            Kind::AuditLogSilent | Kind::AuditForwardingStalled => SILENT_MS,
-            Kind::SpareAgentDown => SILENT_MS,
-            Kind::ExternalServerUnusable => PROVIDER_FAILOVER_MS,
-            Kind::StreamDown => STREAM_MS,
-            Kind::MoveStalled => MOVE_MS,
-            Kind::ReplicationSlotInactive => SLOT_MS,
-            Kind::RestartPending => RESTART_MS,
-            Kind::KeyChangeStalled => KEY_CHANGE_MS,
-            Kind::KeyProviderFailing => KEY_PROVIDER_MS,
-            Kind::PostgresDown | Kind::GroupWithoutPrimary => DOWN_MS,
-            Kind::ConnectionsNearLimit => CROWDED_MS,
-            Kind::AuditCheckpointOverdue | Kind::AuditStoreNotVerified => CHECKPOINT_MS,
-            Kind::IsolationAuditStale => FIRST_ROUND_MS,
-            Kind::BackupStoreMissing => FIRST_STORE_MS,
-            _ => 0,
-        };
         let is_news = match open(id) {
-            None => now.millis_since(since) >= delay,
+            None => now.millis_since(since) >= wrong.kind.rule().delay_ms,
             Some(known) => {
                 let has_other_tenants = (lists_tenants && known.tenants != wrong.tenants)
                     || (stores_first_tenant

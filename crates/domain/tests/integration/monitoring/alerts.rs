@@ -606,10 +606,22 @@ fn a_sequences_alert_names_its_column_and_stays_open_until_the_tenant_is_checked
 
 #[test]
 fn failing_loops_raise_one_alert_that_names_them() {
-    let (world, mut found) = (TestCluster::hospital(), AlertEvaluation::default());
-    failing_loops(&mut found, &world.state, &[]);
+    let mut found = AlertEvaluation::default();
+    failing_loops(&mut found, &[]);
     assert!(found.wrong.is_empty());
-    failing_loops(&mut found, &world.state, &["backups", "scrub"]);
+    failing_loops(&mut found, &["backups", "scrub"]);
     let raised: Vec<_> = found.wrong.values().map(|alert| (alert.kind, alert.detail.as_str())).collect();
     assert_eq!(raised, [(Kind::RegistryLoopFailing, "backups, scrub")]);
+}
+
+#[test]
+fn an_alert_waits_for_the_cluster_version_that_it_declares() {
+    let (mut world, mut found) = (TestCluster::hospital(), AlertEvaluation::default());
+    failing_loops(&mut found, &["backups"]);
+    let since = Kind::RegistryLoopFailing.rule().since;
+    for (version, is_raised) in [(since - 1, false), (since, true)] {
+        world.state.cluster.version = version;
+        let report = delta(&world.state, &found, &mut AlertHistory::default(), Stamp(world.now));
+        assert_eq!(report.is_some(), is_raised, "{version}");
+    }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use reeve_domain::access::role::Action;
-use reeve_domain::monitoring::alert::Declaration;
+use reeve_domain::monitoring::alert::{Declaration, Related};
 use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
@@ -147,23 +147,22 @@ fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
 
 /// Renders links to the pages that show the alert's cause.
 fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
+    let related = Declaration::find(&alert.kind).and_then(|declared| declared.kind?.rule().related);
     let mut links = Vec::new();
     let named = alert.tenants.iter().filter(|tenant| !tenant.slug.is_empty());
     for tenant in named.take(TENANT_LINKS_MAX) {
         // Link by id, because a deleted tenant's slug may belong to another tenant by now.
-        let is_about_sessions =
-            matches!(alert.kind.as_str(), "LongLockWait" | "LongTransaction" | "ConnectionsNearLimit");
-        let tab = if is_about_sessions { Tab::Sessions } else { Tab::Overview };
+        let tab = if related == Some(Related::Sessions) { Tab::Sessions } else { Tab::Overview };
         links.push(link(tab.href(&tenant.id), &tenant.slug));
     }
     if !alert.group.is_empty() && visit.may(Action::ReadGroup) {
         links.push(link(path(&["groups", &alert.group]), visit.fill("Group {}", &[&alert.group])));
     }
-    links.push(match alert.kind.as_str() {
-        "RolloutStuck" => link("/rollouts", visit.t("Rollouts")),
-        "WebhookFailing" => link("/webhooks", visit.t("Webhooks")),
-        "StreamDown" | "StreamLagging" => link("/streams", visit.t("Change streams")),
-        _ => nothing(),
+    links.push(match related {
+        Some(Related::Rollouts) => link("/rollouts", visit.t("Rollouts")),
+        Some(Related::Webhooks) => link("/webhooks", visit.t("Webhooks")),
+        Some(Related::Streams) => link("/streams", visit.t("Change streams")),
+        Some(Related::Sessions) | None => nothing(),
     });
     lines(links)
 }

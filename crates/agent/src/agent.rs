@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::cdc::continuity::Continuity;
+use crate::channels::PushedChannels;
 use crate::checks::health::HealthChecker;
 use crate::checks::integrity::IntegrityChecker;
 use crate::checks::isolation::IsolationChecker;
@@ -131,6 +132,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         bail!("name: the certificate is for agent {name}, but the configuration says {}", config.name);
     }
     info!(name = config.name, version = env!("CARGO_PKG_VERSION"), "starting the agent");
+    if let Some(warning) = config.warning() {
+        tracing::warn!("{warning}");
+    }
     let api = Api::connect(&config.registry.nodes, &credentials)?;
     // PostgreSQL takes commits before the start has ended, so a signal from then on must lead to an orderly stop.
     let (stop, early_stop) = (stop_signal()?, stop_signal()?);
@@ -172,7 +176,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         hosting.clone(),
         Journal::open(&config.data_dir).context("the journal cannot be opened")?,
         Fence::open(&config.data_dir).context("the file of known epochs cannot be opened")?,
-        config.schemas.clone(),
+        Arc::new(PushedChannels::new(api.clone())),
         Arc::new(api.clone()),
         config.allowed(),
     )
@@ -185,9 +189,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         },
         pitr: pitr.clone(),
         data_dir: config.data_dir.clone(),
-    })
-    .with_channels(api.clone())
-    .context("the migration folders cannot be watched")?;
+    });
     let names = CertificateHostnames::of(&config);
     names.read(&files.postgres_pem()?);
     let verifier = RecordVerifier::following(&credentials)

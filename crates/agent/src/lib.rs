@@ -11,7 +11,7 @@ pub mod account;
 pub mod agent;
 pub mod audit_log;
 pub mod cdc;
-mod channels;
+pub mod channels;
 pub mod checks;
 pub mod config;
 pub mod credentials;

@@ -25,8 +25,8 @@ use reeve_host::replication::{self, Status};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{
-    ExternalServer, FolderChannel, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest,
-    SessionResponse, StepKey, StepOrder, StepReport, TenantHealth, UnusableChannel,
+    ExternalServer, HeldEpoch, MemberFacts, NotReady, SchemaSupport, SessionRequest, SessionResponse,
+    StepKey, StepOrder, StepReport, TenantHealth,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -383,13 +383,6 @@ impl Link {
 
     async fn facts(&self) -> (MemberFacts, u32) {
         let health = self.executor.hosting.health().await;
-        let (mut folders, mut unusable_channels) = (Vec::new(), Vec::new());
-        for (channel, status) in self.executor.folder_status.borrow().clone() {
-            match status {
-                Ok(newest_version) => folders.push(FolderChannel { channel, newest_version }),
-                Err(why) => unusable_channels.push(UnusableChannel { channel, why }),
-            }
-        }
         let hosting = &self.executor.hosting;
         let endpoints = match hosting.external() {
             Some(external) => external.endpoints(),
@@ -400,8 +393,8 @@ impl Link {
             postgres_version: health.version,
             postgres_up: self.liveness.lock().record(health.check),
             system_identifier: health.system_identifier,
-            unusable_channels,
-            schemas: Some(SchemaSupport { folders }),
+            unusable_channels: Vec::new(),
+            schemas: Some(SchemaSupport::default()),
             config: self.tuner.as_ref().map(|tuner| convert::config_status(&tuner.status())),
             icu_locales: true,
             software: self.software.current(&self.executor),

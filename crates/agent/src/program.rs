@@ -129,7 +129,12 @@ fn start() -> anyhow::Result<()> {
     let layered = config::load(&cli.config, &cli.set)?;
     if let Some(AgentCommand::Config { verb }) = cli.verb {
         match verb {
-            ConfigCommand::Check => println!("{} is valid", cli.config.display()),
+            ConfigCommand::Check => {
+                println!("{} is valid", cli.config.display());
+                if let Some(warning) = layered.config.warning() {
+                    eprintln!("warning: {warning}");
+                }
+            }
             ConfigCommand::Print { provenance } => print!("{}", layered.print(provenance)),
         }
         return Ok(());

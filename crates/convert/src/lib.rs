@@ -36,6 +36,7 @@ mod refusal;
 pub mod replication;
 mod resolution;
 mod schema;
+pub mod schema_upload;
 pub mod sequences;
 pub mod sessions;
 pub mod signed_record;

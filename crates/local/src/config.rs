@@ -20,7 +20,6 @@ pub(crate) struct AgentConfig {
     /// The port at which the other members of the group reach this PostgreSQL, if that differs from the clients' port.
     pub(crate) replication_port: Option<u16>,
     pub(crate) run_as: Option<String>,
-    pub(crate) schemas: Vec<(String, PathBuf)>,
     pub(crate) http: String,
     /// The server of an external group.
     pub(crate) external: Option<ExternalAddress>,
@@ -57,8 +56,6 @@ impl AgentConfig {
             postgres.push(("run_as", user.clone().into()));
         }
         top.insert("postgres".into(), section(postgres));
-        let schemas = self.schemas.iter().map(|(channel, dir)| (channel.clone(), text(dir)));
-        top.insert("schemas".into(), table(schemas));
         top.insert("http".into(), table([("listen".to_owned(), self.http.clone().into())]));
         merge(&mut top, &self.settings);
         let path = self.dir.join("agent.toml");

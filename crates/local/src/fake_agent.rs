@@ -35,6 +35,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 type RecordRevisions = BTreeMap<String, u64>;
 
 /// Creates a region with `count` fake agents, each in its own group. They run until the returned set is dropped.
+///
+/// If the fleet was started without schema channels, they take tenants of any channel that was not pushed.
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
     ensure!(count <= HANDS_MAX as usize, "{count} fake agents; at most {HANDS_MAX} are supported");
     let order = CreateRegionRequest {
@@ -46,7 +48,7 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
     let mut hands = JoinSet::new();
     for number in 1..=count {
         let api = enlist(fleet, &format!("{region}-{number}"), region).await?;
-        hands.spawn(work(api));
+        hands.spawn(work(api, facts(!fleet.schemas.is_empty())));
     }
     until("every group to be ready", READY_TIMEOUT, async || {
         let listed = fleet
@@ -77,18 +79,18 @@ async fn enlist(fleet: &Fleet, name: &str, region: &str) -> Result<Api> {
 }
 
 /// Runs the agent's sessions until the task is aborted.
-async fn work(api: Api) {
+async fn work(api: Api, facts: MemberFacts) {
     let mut held = RecordRevisions::new();
     loop {
         // A session ends when its node stops, so reconnect.
-        let _ = session(&api, &mut held).await;
+        let _ = session(&api, &facts, &mut held).await;
         tokio::time::sleep(DIAL_AGAIN).await;
     }
 }
 
-async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
+async fn session(api: &Api, facts: &MemberFacts, held: &mut RecordRevisions) -> Result<()> {
     let (up, outbound) = mpsc::unbounded_channel();
-    up.send(session_request(Up::Hello(hello(held))))?;
+    up.send(session_request(Up::Hello(hello(facts, held))))?;
     let dialled = api.agents().session(UnboundedReceiverStream::new(outbound)).await?;
     let mut inbound = dialled.into_inner();
     let mut beat = tokio::time::interval(BEAT);
@@ -108,7 +110,7 @@ async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
             },
             _ = beat.tick() => {
                 sequence += 1;
-                up.send(session_request(Up::Beat(Beat { sequence, facts: Some(facts()), ..Default::default() })))?;
+                up.send(session_request(Up::Beat(Beat { sequence, facts: Some(facts.clone()), ..Default::default() })))?;
             }
         }
     }
@@ -118,7 +120,7 @@ fn session_request(message: Up) -> SessionRequest {
     SessionRequest { message: Some(message) }
 }
 
-fn hello(held: &RecordRevisions) -> Hello {
+fn hello(facts: &MemberFacts, held: &RecordRevisions) -> Hello {
     let record = |(subject, revision): (&String, &u64)| HeldRecord {
         subject: subject.clone(),
         revision: *revision,
@@ -128,17 +130,18 @@ fn hello(held: &RecordRevisions) -> Hello {
         held_records: held.iter().map(record).collect(),
         boot_id: reeve_client::request_id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        facts: Some(facts()),
+        facts: Some(facts.clone()),
         ..Default::default()
     }
 }
 
-fn facts() -> MemberFacts {
+fn facts(fetches_channels: bool) -> MemberFacts {
     MemberFacts {
         endpoints: vec![Endpoint { network: "default".to_owned(), host: "127.0.0.1".to_owned(), port: PORT }],
         postgres_version: "16.4".to_owned(),
         postgres_up: true,
         system_identifier: "1".to_owned(),
+        schemas: fetches_channels.then(Default::default),
         // The registry refuses to rotate its keys unless every agent reports this capability.
         steps: vec!["keys".to_owned()],
         ..Default::default()

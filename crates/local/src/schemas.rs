@@ -1,8 +1,14 @@
-//! Provides the example schemas, either from the copy built into the program or, for tests, from the source tree.
+//! Pushes a fleet's schema channels, and provides the example schemas: the copy built into the program or, for tests,
+//! the one in the source tree.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use reeve_client::grpc::{Api, reason};
+use reeve_client::request_id;
+use reeve_client::v1::{ErrorReason, GetSchemaRequest, PushSchemaRequest, UploadSchemaChunksRequest};
+use reeve_convert::schema_upload::{Packed, batches};
+use reeve_schema::{Folder, Options};
 
 use crate::system::os;
 
@@ -34,6 +40,32 @@ const EXAMPLE_FILES: &[(&str, &str)] = embed![
     "ehr/seed/S005__allergens_vaccines_prices.sql",
     "ehr/versions.toml",
 ];
+
+/// Pushes a folder without a trial. A channel that the registry has is left alone, because it may have newer versions.
+pub(crate) async fn push_if_missing(api: &Api, channel: &str, dir: &Path) -> Result<()> {
+    let known = GetSchemaRequest { channel: channel.to_owned(), ..Default::default() };
+    match api.schemas().get_schema(known).await {
+        Ok(_) => return Ok(()),
+        Err(status) if reason(&status) == Some(ErrorReason::SchemaNotFound) => {}
+        Err(status) => return Err(status.into()),
+    }
+    let (folder, mut packed) = (Folder::read(dir, &Options::default())?, Packed::default());
+    let push = PushSchemaRequest {
+        request_id: request_id(),
+        channel: channel.to_owned(),
+        layout: folder.layout.name().to_owned(),
+        versions: packed.list(&folder.versions),
+        repeatables: packed.list(&folder.repeatables),
+        seeds: packed.list(&folder.seeds),
+        ..Default::default()
+    };
+    for chunks in batches(packed.chunks.into_values().collect()) {
+        let upload = UploadSchemaChunksRequest { request_id: request_id(), chunks, validate_only: false };
+        api.schemas().upload_schema_chunks(upload).await?;
+    }
+    api.schemas().push_schema(push).await?;
+    Ok(())
+}
 
 /// Writes the built-in examples into a fleet's folder, replacing any that were written before. Returns each channel's
 /// name and folder.

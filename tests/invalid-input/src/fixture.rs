@@ -73,14 +73,14 @@ impl TestFleet {
 
     pub async fn start() -> Result<TestFleet> {
         let folders = tempfile::tempdir()?;
-        let mut fleet = Fleet::builder()
+        let fleet = Fleet::builder()
             .cluster(CLUSTER)
             .regions(["vn"])
             .node_settings(toml::from_str(OFTEN)?)
             .schema("ehr", examples_dir()?.join("ehr"))
             .direct();
         for (channel, spoil) in spoilt() {
-            fleet = fleet.schema(channel, folder(folders.path(), channel, spoil)?);
+            write_folder(folders.path(), channel, spoil)?;
         }
         let fleet = fleet.start().await?;
         let region = CreateRegionRequest {
@@ -237,7 +237,7 @@ pub fn spoilt() -> [(&'static str, SchemaMutation); 4] {
     ]
 }
 
-fn folder(below: &Path, channel: &str, spoil: SchemaMutation) -> Result<PathBuf> {
+fn write_folder(below: &Path, channel: &str, spoil: SchemaMutation) -> Result<()> {
     let (from, to) = (examples_dir()?.join("ehr"), below.join(channel));
     for part in ["schema", "seed"] {
         std::fs::create_dir_all(to.join(part))?;
@@ -251,5 +251,5 @@ fn folder(below: &Path, channel: &str, spoil: SchemaMutation) -> Result<PathBuf>
     let spoilt = spoil(&good);
     ensure!(spoilt != good, "{channel} was not changed by its edit");
     std::fs::write(to.join("versions.toml"), spoilt)?;
-    Ok(to)
+    Ok(())
 }

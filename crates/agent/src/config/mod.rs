@@ -40,7 +40,7 @@ pub struct Config {
     pub postgres: Postgres,
     /// The server and the account, if `postgres.mode` is `external`.
     pub external: ExternalSettings,
-    /// Migration folders on this machine, by channel. A channel whose files were pushed to the registry needs no entry.
+    /// Ignored, with a warning. Push each folder that it names with `reeve schema push`, and delete the table.
     pub schemas: BTreeMap<String, PathBuf>,
     /// The periodic isolation check.
     pub isolation: Isolation,
@@ -365,6 +365,20 @@ pub fn load(file: &Path, flags: &[String]) -> Result<Layered<Config>, Error> {
 }
 
 impl Config {
+    /// What to do about a key that has no effect. Such a key is not refused, because an agent that does not start after
+    /// an upgrade would cause a failover.
+    pub fn warning(&self) -> Option<String> {
+        let pushes =
+            self.schemas.iter().map(|(name, dir)| format!("`reeve schema push {name} {}`", dir.display()));
+        let pushes = pushes.collect::<Vec<_>>().join(", ");
+        (!pushes.is_empty()).then(|| {
+            format!(
+                "`[schemas]` is ignored, because the agent reads migrations only from the registry; push each channel \
+                 that `reeve schema ls` does not show as pushed, and then delete `[schemas]`: {pushes}"
+            )
+        })
+    }
+
     /// Validates every field, without reading the disk.
     fn validate(&self) -> Result<(), Error> {
         let wrong = |field: &str, why: &str| Err(Error::field(field, why));
@@ -523,8 +537,6 @@ mod tests {
         [postgres]
         data_dir = "/var/lib/reeve/pg"
         socket_dir = "/run/reeve"
-        [schemas]
-        ehr = "/etc/reeve/ehr"
     "#;
 
     #[test]
@@ -539,6 +551,14 @@ mod tests {
         let file = folder.path().join("agent.toml");
         std::fs::write(&file, text).unwrap();
         load(&file, &flags.iter().map(|f| (*f).to_owned()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn schema_folders_are_ignored_with_a_warning_that_names_the_push() {
+        assert_eq!(layered(FILE, &[]).unwrap().config.warning(), None);
+        let with_folder = format!("{FILE}\n[schemas]\nehr = '/etc/reeve/ehr'");
+        let warning = layered(&with_folder, &[]).unwrap().config.warning().unwrap();
+        assert!(warning.contains("`reeve schema push ehr /etc/reeve/ehr`"), "{warning}");
     }
 
     #[test]

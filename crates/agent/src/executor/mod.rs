@@ -17,12 +17,10 @@ mod unordered;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_client::grpc::Api;
 use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
 use reeve_database::tenant::TenantSpec;
@@ -31,7 +29,7 @@ use reeve_domain::machine::operation::declaration::RunsOn;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepOrder, StepReport};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -44,8 +42,7 @@ pub(crate) use self::outcome::rejected;
 use self::outcome::{RETRY_PAUSE, StepFailure, not_saved, report};
 use self::progress::ProgressBoard;
 pub(crate) use self::unordered::unplaced;
-use crate::channels::folders;
-use crate::channels::pushed::PushedChannels;
+use crate::channels::ChannelSource;
 use crate::credentials::{CredentialSource, Login};
 use crate::hosting::Hosting;
 use crate::panics;
@@ -61,10 +58,7 @@ pub struct StepExecutor {
     pub hosting: Hosting,
     pub journal: Journal,
     pub fence: Fence,
-    pub schemas: BTreeMap<String, PathBuf>,
-    /// The latest check of the folders in `schemas`.
-    pub folder_status: watch::Receiver<folders::Status>,
-    pub pushed: Option<PushedChannels>,
+    pub channels: Arc<dyn ChannelSource>,
     pub credentials: Arc<dyn CredentialSource>,
     pub allowed: AllowedObjects,
     pub progress: ProgressBoard,
@@ -88,7 +82,7 @@ impl StepExecutor {
         hosting: impl Into<Hosting>,
         journal: Journal,
         fence: Fence,
-        schemas: BTreeMap<String, PathBuf>,
+        channels: Arc<dyn ChannelSource>,
         credentials: Arc<dyn CredentialSource>,
         allowed: AllowedObjects,
     ) -> StepExecutor {
@@ -97,9 +91,7 @@ impl StepExecutor {
             hosting: hosting.into(),
             journal,
             fence,
-            schemas,
-            folder_status: watch::channel(folders::Status::new()).1,
-            pushed: None,
+            channels,
             credentials,
             allowed,
             progress: ProgressBoard::default(),
@@ -112,13 +104,6 @@ impl StepExecutor {
             ordered: Mutex::default(),
             proved: Mutex::default(),
         }
-    }
-
-    /// Fetches pushed channels through `api`, and starts checking the agent's own folders.
-    pub fn with_channels(mut self, api: Api) -> io::Result<StepExecutor> {
-        self.folder_status = folders::watch(self.schemas.clone())?;
-        self.pushed = Some(PushedChannels::new(api));
-        Ok(self)
     }
 
     /// Enables the steps that back up and restore.
@@ -201,7 +186,6 @@ impl StepExecutor {
             hosting: &self.hosting,
             tenant,
             login,
-            schemas: &self.schemas,
             pushed: None,
             allowed: &self.allowed,
             timeout: Duration::ZERO,

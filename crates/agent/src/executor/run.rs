@@ -192,9 +192,9 @@ impl StepExecutor {
     ) -> Result<Option<Arc<Channel>>, Error> {
         let tenant =
             order.tenant.as_ref().filter(|tenant| kind.needs_files(undo) && tenant.schema_revision > 0);
-        let (Some(tenant), Some(pushed)) = (tenant, &self.pushed) else {
+        let Some(tenant) = tenant else {
             return Ok(None);
         };
-        Ok(Some(pushed.get(&tenant.schema_channel, tenant.schema_revision).await?))
+        Ok(Some(self.channels.get(&tenant.schema_channel, tenant.schema_revision).await?))
     }
 }

@@ -144,9 +144,7 @@ impl TenantFacts {
 /// Updates the channels' newest versions for later scrapes. A scrape does not wait for this, because the registry may
 /// be down.
 pub(super) async fn refresh_newest_versions(hosted: Arc<HostedTenants>) {
-    if let Some(pushed) = &hosted.executor.pushed {
-        pushed.refresh_newest_versions().await;
-    }
+    hosted.executor.channels.refresh_newest_versions().await;
 }
 
 /// Derives [`TenantFacts`] from the registry's records, each channel's newest version and the current time.
@@ -159,14 +157,10 @@ pub(super) struct TenantFactsSource<'a> {
 impl TenantFactsSource<'_> {
     /// Looks up each channel's newest version once for all tenants.
     pub(super) fn open(hosted: &HostedTenants) -> TenantFactsSource<'_> {
-        let folders = hosted.executor.folder_status.borrow().clone().into_iter();
-        let folders = folders.filter_map(|(channel, newest)| Some((channel, newest.ok()?)));
-        let pushed = hosted.executor.pushed.iter();
-        let newest = folders.chain(pushed.flat_map(|pushed| pushed.newest_versions()));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         TenantFactsSource {
             hosted,
-            newest: newest.collect(),
+            newest: hosted.executor.channels.newest_versions().into_iter().collect(),
             now: Stamp(now.unwrap_or_default().as_millis() as u64),
         }
     }

@@ -116,7 +116,7 @@ async fn find_versions(
     session: &mut PgConnection,
     loaded: &mut DatabaseLoaded,
 ) -> Result<(), Error> {
-    let channel = migrate::channel(context).await?;
+    let channel = migrate::channel(context)?;
     let versions = Ledger::read_existing(session).await?.versions(&channel.versions)?;
     loaded.schema_version = versions.version();
     loaded.later_versions = versions.later();

@@ -23,7 +23,7 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
     let Some(Input::TakeOverDatabase(order)) = context.input else {
         return Err(without_input());
     };
-    let (external, tenant, channel) = (external(context)?, context.tenant, channel(context).await?);
+    let (external, tenant, channel) = (external(context)?, context.tenant, channel(context)?);
     let request = Request {
         database: &order.database,
         channel: Some(&channel),
@@ -73,7 +73,7 @@ async fn follow_history(context: &Context<'_>) -> Result<(), Error> {
     if !hosting.has_rules(tenant) {
         return Ok(());
     }
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     adoption::catch_up(hosting.server(), tenant, context.progress).await?;
     let mut session = migrator::open(hosting.server(), tenant).await?;
     let result = adoption::follow_history_for_release(hosting.server(), &mut session, tenant, &channel).await;
@@ -122,7 +122,7 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
 pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Error> {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     if let Some(Input::ChangeSchema(order)) = context.input.filter(|_| server.is_adopted(tenant)) {
-        let (channel, versions) = (channel(context).await?, (order.current_version, order.target_version));
+        let (channel, versions) = (channel(context)?, (order.current_version, order.target_version));
         adoption::check_files(server, tenant, &channel, versions).await?;
     }
     match goal {

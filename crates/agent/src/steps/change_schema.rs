@@ -58,7 +58,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
     let Some(Input::ChangeSchema(order)) = context.input else {
         return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let mut limits = LockLimits {
         timeout: order.lock_timeout.as_ref().and_then(length).unwrap_or_default(),

@@ -38,7 +38,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::CheckDrift(order)) = context.input else {
         return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
-    let (channel, version) = (channel(context).await?, order.version);
+    let (channel, version) = (channel(context)?, order.version);
     let found = Objects::read(context.hosting.server(), &context.tenant.id, &channel.setup);
     let database = context.hosting.server().database(&context.tenant.id);
     let mut differences = differences(context, &channel, order, &database, found).await?;

@@ -17,7 +17,6 @@ use sha2::{Digest, Sha256};
 use sqlx::PgConnection;
 
 use super::{Context, database, migration_role};
-use crate::channels::folders;
 
 /// The maximum number of skipped files that a step's report lists.
 const SKIPPED_SHOWN_MAX: usize = 20;
@@ -44,7 +43,7 @@ impl Progress {
 
 /// Brings a new tenant's schema to its target version.
 pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     let (name, newest) = (&context.tenant.channel, channel.versions.len());
     let target = match context.tenant.target_version as usize {
         0 => newest,
@@ -76,7 +75,7 @@ pub(crate) async fn migrate(context: &Context<'_>) -> StepResult {
 
 /// Loads the seed files, then verifies that the tenant's login can use the database.
 pub(super) async fn seed(context: &Context<'_>) -> StepResult {
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     let (hosting, tenant) = (context.hosting, context.tenant);
     let mut progress = Progress::default();
     if !channel.seeds.is_empty() || !channel.earlier.is_empty() {
@@ -227,19 +226,13 @@ pub(super) async fn runner<'a>(
     Ok(Runner::new(context.hosting.server(), session, tenant, &channel.setup, created))
 }
 
-/// Returns the channel that was pushed to the registry, if any. Otherwise reads the channel from the agent's folder.
-pub(crate) async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
-    if let Some(pushed) = &context.pushed {
-        return Ok(pushed.clone());
-    }
-    let name = context.tenant.channel.clone();
-    let Some(path) = context.schemas.get(&name).cloned() else {
-        let why = format!("this agent has no folder for channel {name}; run: reeve schema push {name} DIR");
-        return Err(Error::permanent("SCHEMA_FOLDER", why));
-    };
-    let reading = tokio::task::spawn_blocking(move || folders::read(&path, &name));
-    let channel = reading.await.map_err(|error| Error::retry("SCHEMA_FOLDER", error))??;
-    Ok(Arc::new(channel))
+/// Returns the tenant's channel. Fails if it was never pushed, as a channel that was a folder on agents.
+pub(crate) fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
+    context.pushed.clone().ok_or_else(|| {
+        let name = &context.tenant.channel;
+        let why = format!("the registry has no files for channel {name}; run: reeve schema push {name} DIR");
+        Error::permanent("SCHEMA_FOLDER", why)
+    })
 }
 
 pub(super) fn checksum(versions: &[Migration]) -> String {

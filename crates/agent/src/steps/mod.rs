@@ -39,8 +39,6 @@ pub mod tenant_lock;
 pub(crate) use self::roles::recreate_if_lost;
 pub(crate) use self::rotate::disable as disable_login;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,8 +66,7 @@ pub struct Context<'a> {
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
     /// The agent's own migration folders, by channel.
-    pub schemas: &'a BTreeMap<String, PathBuf>,
-    /// The tenant's channel if it was pushed to the registry; it takes precedence over a folder.
+    /// The tenant's channel, if the step needs it and it was pushed to the registry.
     pub pushed: Option<Arc<Channel>>,
     /// The roles, databases and extensions that may exist in addition to Reeve's own.
     pub allowed: &'a AllowedObjects,

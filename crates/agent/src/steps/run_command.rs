@@ -41,7 +41,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::RunCommand(order)), Some(services)) = (context.input, context.backups) else {
         return Err(Error::permanent("BAD_ORDER", "the step was sent without its input"));
     };
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     let target = order.target_version as usize;
     database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     // An earlier attempt may already have recorded the version.
@@ -81,7 +81,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     migrator::disable(context.hosting.server(), &context.tenant.id).await?;
     let cleanup = async {
-        let channel = channel(context).await?;
+        let channel = channel(context)?;
         let version = record(context, &channel, 0).await?;
         grant(context, &channel).await?;
         Ok::<_, Error>(proof(&channel, version, false, Vec::new()))

@@ -48,7 +48,7 @@ async fn try_plan(
         Context { pushed: pushed(executor, question).await?, ..executor.context(&spec, None, &progress) };
     let channel = match spec.channel.is_empty() {
         true => None,
-        false => Some(channel(&context).await?),
+        false => Some(channel(&context)?),
     };
     let request = Request {
         database,
@@ -89,9 +89,9 @@ async fn try_plan(
 }
 
 async fn pushed(executor: &StepExecutor, question: &AdoptionQuestion) -> Result<Option<Arc<Channel>>, Error> {
-    match executor.pushed.as_ref().filter(|_| question.schema_revision > 0) {
-        Some(channels) => channels.get(&question.schema_channel, question.schema_revision).await.map(Some),
-        None => Ok(None),
+    match question.schema_revision {
+        0 => Ok(None),
+        revision => executor.channels.get(&question.schema_channel, revision).await.map(Some),
     }
 }
 

@@ -186,7 +186,7 @@ async fn allowlists_come_from_steps_on_a_primary_and_from_the_registry_on_a_stan
         host.clone(),
         Journal::open(folder.path())?,
         Fence::open(folder.path())?,
-        tenant.schemas.clone(),
+        tenant.channels(),
         Arc::new(FixedCredential(Login { slot: Slot::A, password: tenant.login.password.clone() })),
         instance.allowed(),
     );

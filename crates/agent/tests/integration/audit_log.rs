@@ -59,7 +59,7 @@ impl Audited {
             bench.host.clone(),
             Journal::open(folder.path()).unwrap(),
             Fence::open(folder.path()).unwrap(),
-            tenant.schemas.clone(),
+            tenant.channels(),
             Arc::new(FixedCredential(login)),
             allowed(),
         ));

@@ -263,7 +263,7 @@ async fn a_step_does_not_wait_for_standbys_after_a_password_leak_or_for_a_delaye
         fixture.bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
-        fixture.case.schemas.clone(),
+        fixture.case.channels(),
         Arc::new(FixedCredential(Login {
             slot: Slot::B,
             password: Zeroizing::new(fixture.case.login.password.to_string()),

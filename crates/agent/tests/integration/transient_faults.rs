@@ -181,7 +181,7 @@ fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepE
         bench.host.clone(),
         Journal::open(folder).unwrap(),
         Fence::open(folder).unwrap(),
-        case.schemas.clone(),
+        case.channels(),
         Arc::new(given),
         allowed(),
     ))

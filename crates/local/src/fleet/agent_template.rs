@@ -17,7 +17,6 @@ use crate::system::pid_file::PidFile;
 /// The settings that all agents of a fleet share. The fleet keeps them so that it can add agents later.
 pub(super) struct AgentTemplate {
     pub(super) program: PathBuf,
-    pub(super) schemas: Vec<(String, PathBuf)>,
     pub(super) settings: Table,
     /// Environment variables, as `(agent name, key, value)`. A variable without an agent name applies to all agents.
     pub(super) env: Vec<(Option<String>, String, String)>,
@@ -56,7 +55,6 @@ impl AgentTemplate {
             advertise_port: ports.client_hop,
             replication_port: ports.replication_hop,
             run_as: os::is_root().then(|| os::POSTGRES_USER.to_owned()),
-            schemas: self.schemas.clone(),
             http: local(ports.http),
             external: None,
             settings: self.settings.clone(),

@@ -1,5 +1,6 @@
 //! Configures a fleet before it is started.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ pub struct Builder {
     members: usize,
     pub(super) regions: Vec<String>,
     own_groups: Option<Vec<String>>,
-    schemas: Vec<(String, PathBuf)>,
+    schemas: BTreeMap<String, PathBuf>,
     builtin_examples: bool,
     node_settings: Table,
     node_env: Vec<(Option<u64>, String, String)>,
@@ -62,7 +63,7 @@ impl Builder {
             members: 1,
             regions: vec!["vn".to_owned()],
             own_groups: None,
-            schemas: Vec::new(),
+            schemas: BTreeMap::new(),
             builtin_examples: false,
             node_settings: Table::new(),
             node_env: Vec::new(),
@@ -115,13 +116,13 @@ impl Builder {
         self
     }
 
-    /// Adds a schema channel and its folder to every agent's configuration.
+    /// Pushes this folder as a schema channel, unless the registry has that channel already.
     pub fn schema(mut self, channel: &str, dir: impl Into<PathBuf>) -> Builder {
-        self.schemas.push((channel.to_owned(), dir.into()));
+        self.schemas.insert(channel.to_owned(), dir.into());
         self
     }
 
-    /// Gives every agent the built-in example schemas, as folders inside the fleet's folder.
+    /// Like `schema`, for the built-in examples. They are written into the fleet's folder.
     pub fn builtin_examples(mut self) -> Builder {
         self.builtin_examples = true;
         self
@@ -260,7 +261,6 @@ impl Builder {
         let api = Api::connect(&addresses, &admin)?;
         let agent_template = AgentTemplate {
             program: binaries.agent,
-            schemas: std::mem::take(&mut self.schemas),
             settings: std::mem::take(&mut self.agent_settings),
             env: std::mem::take(&mut self.agent_env),
         };
@@ -277,12 +277,17 @@ impl Builder {
             plan,
             recipe,
             agent_template,
+            schemas: std::mem::take(&mut self.schemas),
             restart: self.restart,
         };
         // If startup fails, `fleet` is dropped, and its `Drop` stops every process that has started.
         match is_new {
             true => fleet.begin(&self).await?,
             false => fleet.come_back(&self).await?,
+        }
+        for (channel, dir) in &fleet.schemas {
+            let pushed = schemas::push_if_missing(fleet.api(), channel, dir).await;
+            pushed.with_context(|| format!("pushing {} as the schema channel {channel}", dir.display()))?;
         }
         if self.members > 1 || fleet.has_standbys() {
             let begun = Instant::now();

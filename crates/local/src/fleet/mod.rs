@@ -11,6 +11,7 @@ mod node_template;
 mod start;
 mod supervise;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,6 +54,8 @@ pub struct Fleet {
     ledger: Arc<PidFile>,
     recipe: node_template::NodeTemplate,
     agent_template: agent_template::AgentTemplate,
+    /// The folder of each schema channel that the fleet was started with.
+    pub(crate) schemas: BTreeMap<String, PathBuf>,
     restart: RestartPolicy,
 }
 
@@ -110,11 +113,10 @@ impl Fleet {
         Ok(self.agent(name)?.postgres())
     }
 
-    /// The folder from which the agents read a schema channel.
+    /// The folder of a schema channel that the fleet was started with.
     pub fn schema_dir(&self, channel: &str) -> Result<&Path> {
-        let mut folders = self.agent_template.schemas.iter();
-        let found = folders.find(|(name, _)| name == channel);
-        Ok(&found.with_context(|| format!("no folder for channel {channel}"))?.1)
+        let found = self.schemas.get(channel).map(PathBuf::as_path);
+        found.with_context(|| format!("no folder for channel {channel}"))
     }
 
     /// Every node's API address, through its proxy.

@@ -16,7 +16,7 @@ const CRATES: [(&str, &str); 37] = [
     ("crates/keys", "domain storage"),
     ("crates/bootstrap", "pki"),
     ("proto", "types pki"),
-    ("crates/convert", "domain pki proto"),
+    ("crates/convert", "domain pki proto schema"),
     ("crates/audit", "domain storage proto convert"),
     ("crates/client", "types pki storage proto"),
     ("crates/consensus", "domain codec pki storage proto"),
@@ -35,7 +35,7 @@ const CRATES: [(&str, &str); 37] = [
     ("crates/pool", "domain pki client cli-core"),
     ("crates/restore", "storage"),
     ("crates/load", "pki proto client"),
-    ("crates/local", "pki storage proto convert client bootstrap"),
+    ("crates/local", "pki storage proto convert client schema bootstrap"),
     (
         "crates/cli",
         "domain keys pki storage proto convert audit client schema database import restore bootstrap load local \

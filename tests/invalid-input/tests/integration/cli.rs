@@ -32,7 +32,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     std::fs::write(&garbage, "jt_of_nobody")?;
     watch.forget().await?;
     let mut rows = table(world);
-    rows.extend(folders());
+    rows.extend(folders(world));
     rows.push(row(
         &["cluster", "enroll", "--token-file", text(&spent), "--name", "x"],
         NOT_ALLOWED,
@@ -66,7 +66,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
 }
 
 /// The cases for schema folders with an invalid `versions.toml`.
-fn folders() -> impl Iterator<Item = CliCase> {
+fn folders(world: &TestFleet) -> impl Iterator<Item = CliCase> {
     let expected_text = [
         ["version 2 is missing", "number them"],
         ["version 1 is listed twice", "number them"],
@@ -74,8 +74,8 @@ fn folders() -> impl Iterator<Item = CliCase> {
         ["is outside the folder", "put it inside"],
     ];
     spoilt().into_iter().zip(expected_text).map(|((channel, _), [what, next])| {
-        let create = ["tenant", "create", "da-nang", "--region", "vn", "--channel", channel];
-        row(&create, USAGE, &["BAD_FIELD", "--channel: ", "versions.toml", what, next])
+        let folder = world.folder().join(channel).display().to_string();
+        row(&["schema", "push", channel, &folder], USAGE, &["versions.toml", what, next])
     })
 }
 

@@ -12,7 +12,7 @@ use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::grpc::v1::tenant_service_client::TenantServiceClient;
 use reeve_client::v1::{self, CreateTenantRequest, Role};
 use reeve_client::{JoinToken, KeyRequest};
-use reeve_invalid_input::fixture::{Caller, TestFleet, spoilt};
+use reeve_invalid_input::fixture::{Caller, TestFleet};
 use reeve_invalid_input::invalid_values::Expect;
 use reeve_invalid_input::raw_call::Outcome;
 use reeve_invalid_input::rejection::{self, BaselineOutcome};
@@ -41,7 +41,6 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     special.pages().await?;
     special.much().await?;
     special.tokens().await?;
-    special.folders().await?;
     special.rights().await
 }
 
@@ -319,18 +318,6 @@ impl StatefulCases<'_> {
         })
         .await?;
         Ok(JoinToken::parse(&minted.token)?)
-    }
-
-    /// A tenant cannot be created on a channel whose schema folder the agent has reported as invalid.
-    async fn folders(&mut self) -> Result<()> {
-        for (channel, _) in spoilt() {
-            let name = format!("schema folder {channel}");
-            self.create(&name, field("schema.channel"), |order| {
-                order.schema.get_or_insert_default().channel = channel.to_owned();
-            })
-            .await?;
-        }
-        Ok(())
     }
 
     async fn rights(&mut self) -> Result<()> {

@@ -88,7 +88,7 @@ async fn load_into(
     Box::pin(profile::apply(server, tenant, side.name(), &wanted.while_loading)).await?;
     let upload_channel = match manifest {
         Some(_) => None,
-        None => Some(channel(context).await?),
+        None => Some(channel(context)?),
     };
     let restore = Restore {
         server: context.hosting.server(),
@@ -178,7 +178,7 @@ async fn prepare_for_use(
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
         // A restore must work even if the channel's files are unavailable, so fall back to a default setup. The
         // default setup does not name the migration tool's history table, so that table then stays writable.
-        let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
+        let setup = channel(context).map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {
             privileges::prepare(context.hosting.server(), session, tenant, &setup).await?;
@@ -188,7 +188,7 @@ async fn prepare_for_use(
     // Check the differences before recording the schema version. If the migration history table is missing, this
     // check gives the more useful error.
     differences.check(accept(order))?;
-    let channel = channel(context).await?;
+    let channel = channel(context)?;
     baseline::record(session, &channel, order).await?;
     let grants =
         restore::imported::prepare(context.hosting.server(), tenant, &channel, session, entries).await?;
@@ -214,7 +214,7 @@ async fn find_versions(
     session: &mut PgConnection,
     loaded: &mut v1::DatabaseLoaded,
 ) -> Result<(), Error> {
-    let (Ok(channel), Ok(ledger)) = (channel(context).await, Ledger::read_existing(session).await) else {
+    let (Ok(channel), Ok(ledger)) = (channel(context), Ledger::read_existing(session).await) else {
         return Ok(());
     };
     let Ok(versions) = ledger.versions(&channel.versions) else {

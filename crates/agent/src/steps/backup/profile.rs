@@ -248,7 +248,7 @@ async fn follow_live(
         return Ok(Vec::new());
     }
     // A channel that cannot be read must not prevent a restore. The ledger then decides alone.
-    let setup = match migrate::channel(context).await {
+    let setup = match migrate::channel(context) {
         Ok(channel) => channel.setup.clone(),
         Err(_) => Setup::from(Layout::Numbered),
     };

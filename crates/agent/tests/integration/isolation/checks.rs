@@ -191,7 +191,7 @@ impl TwoTenants {
             self.host().clone(),
             Journal::open(folder).unwrap(),
             Fence::open(folder).unwrap(),
-            self.a.schemas.clone(),
+            self.a.channels(),
             Arc::new(FixedCredential(login)),
             allowed(),
         ))

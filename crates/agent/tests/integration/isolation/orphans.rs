@@ -81,7 +81,7 @@ async fn leftovers_are_kept_while_a_tenant_role_owns_objects_in_another_database
         bench.host.clone(),
         Journal::open(folder.path()).unwrap(),
         Fence::open(folder.path()).unwrap(),
-        case.schemas.clone(),
+        case.channels(),
         Arc::new(EmptyRegistry),
         allowed(),
     );

@@ -101,7 +101,7 @@ impl Demo {
         let mut show = DemoReport::new();
         let regions = ["vn".to_owned(), "eu".to_owned()];
         show.stage("A fleet: three registry nodes, two regions, an agent and a PostgreSQL in each");
-        let fleet = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
+        let fleet = schemas::with_examples(Fleet::builder(), args.examples.as_deref(), &[])?
             .cluster("demo")
             .regions(regions.clone())
             .restart(RestartPolicy::Agents)

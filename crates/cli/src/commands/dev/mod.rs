@@ -170,7 +170,7 @@ pub(crate) async fn shutdown_signal() -> Result<()> {
 }
 
 async fn start(args: &Args) -> Result<Fleet> {
-    let mut builder = schemas::with_examples(Fleet::builder(), args.examples.as_deref())?
+    let mut builder = schemas::with_examples(Fleet::builder(), args.examples.as_deref(), &args.schema)?
         .nodes(args.nodes)
         .regions(args.regions.clone())
         .members(args.members.into())

@@ -84,10 +84,11 @@ pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSch
     Ok(schemas)
 }
 
-/// Gives the agents the example schemas in `dir`, or the built-in examples if `dir` is `None`.
-pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>) -> Result<Builder> {
+/// Has the fleet push the example schemas in `dir`. Without `dir`, it pushes the built-in examples, unless the user has
+/// schemas of their `own`. The user's only schema is then the default channel of new tenants.
+pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>, own: &[SchemaArg]) -> Result<Builder> {
     let Some(dir) = dir else {
-        return Ok(builder.builtin_examples());
+        return Ok(if own.is_empty() { builder.builtin_examples() } else { builder });
     };
     let present = EXAMPLE_CHANNELS.into_iter().filter(|channel| dir.join(channel).exists());
     let present: Vec<&str> = present.collect();
@@ -96,8 +97,11 @@ pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>) -> Result<
         "{} has no folder `ehr` or `ehr-broken`; for your own migrations, use --schema DIR",
         dir.display()
     );
-    for channel in present {
-        builder = builder.schema(channel, dir.join(channel));
+    for channel in present.into_iter().filter(|channel| own.iter().all(|own| own.channel != *channel)) {
+        match Folder::read(&dir.join(channel), &Options::default()) {
+            Ok(_) => builder = builder.schema(channel, dir.join(channel)),
+            Err(error) => say!("  warning: the example {channel} is left out: {error}"),
+        }
     }
     Ok(builder)
 }

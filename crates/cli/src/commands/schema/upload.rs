@@ -1,20 +1,16 @@
 //! Pushes a migration folder to the registry: validates the push, uploads the missing chunks, then commits the push.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
 use reeve_client::v1;
-use reeve_schema::{File, Folder, Migration, chunks};
+use reeve_convert::schema_upload::{Packed, batches};
+use reeve_schema::{File, Folder};
 use tonic::Request;
 
 use super::history::Changes;
 use crate::failure::Failure;
 
-/// The maximum total size of the chunks in one request. By default, the registry limits a request to 1 MiB.
-const BATCH_BYTES_MAX: usize = 768 << 10;
-/// The maximum encoding overhead of one chunk in a request.
-const CHUNK_OVERHEAD_BYTES: usize = 8;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a folder is pushed.
@@ -173,53 +169,4 @@ async fn upload(api: &Api, chunks: &[Vec<u8>], options: &PushOptions<'_>) -> Res
         api.schemas().upload_schema_chunks(options.request(upload)).await?;
     }
     Ok(())
-}
-
-fn batches(chunks: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
-    let (mut batches, mut remaining) = (Vec::<Vec<Vec<u8>>>::new(), 0);
-    for chunk in chunks {
-        let size = chunk.len() + CHUNK_OVERHEAD_BYTES;
-        match batches.last_mut().filter(|_| size <= remaining) {
-            Some(batch) => batch.push(chunk),
-            None => {
-                batches.push(vec![chunk]);
-                remaining = BATCH_BYTES_MAX;
-            }
-        }
-        remaining -= size;
-    }
-    batches
-}
-
-/// The compressed chunks of the files listed so far, by hash.
-#[derive(Default)]
-struct Packed {
-    chunks: HashMap<Vec<u8>, Vec<u8>>,
-}
-
-impl Packed {
-    fn list<'a>(&mut self, migrations: impl IntoIterator<Item = &'a Migration>) -> Vec<v1::SchemaMigration> {
-        let pack = |migration: &Migration| v1::SchemaMigration {
-            name: migration.name.clone(),
-            file: Some(self.file(&migration.file)),
-            down_file: migration.down_file.as_ref().map(|file| self.file(file)),
-            has_down: migration.has_down,
-        };
-        migrations.into_iter().map(pack).collect()
-    }
-
-    fn file(&mut self, file: &File) -> v1::SchemaFile {
-        let mut chunk_hashes = Vec::new();
-        for chunk in chunks::pack(&file.bytes) {
-            let hash = chunks::hash(&chunk).to_vec();
-            chunk_hashes.push(hash.clone());
-            self.chunks.insert(hash, chunk);
-        }
-        v1::SchemaFile {
-            path: file.path.clone(),
-            checksum: file.checksum(),
-            size_bytes: file.bytes.len() as u64,
-            chunk_hashes,
-        }
-    }
 }

@@ -179,6 +179,8 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
         Ok(())
     })?;
     site.create_tenant("by-the-old-agent")?;
+    // The upgrade step for a channel that is a folder on the agent. Its configuration keeps the key.
+    site.old(&format!("schema push ehr {}", repo("deploy/examples/ehr").display()))?;
 
     // Use a separate tenant for the isolation scan below. A scan changes the tenant's etag, which could make the
     // load's next `tenant set` fail.

@@ -103,7 +103,6 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
 
     a_running_agent_follows_pushes(&home)?;
     international_domains_resolve_in_both_forms(&home)?;
-    a_tenant_can_use_the_built_in_example_schema(&home)?;
     psql_ignores_variables_that_would_redirect_it(&home)?;
     psql_keeps_its_input_signals_and_exit_code(&home)?;
     urls_verify_the_server(&home)?;
@@ -154,12 +153,6 @@ fn international_domains_resolve_in_both_forms(home: &Home) -> Result<()> {
     ensure!(home.ok("psql phòng-khám.example -- -Atc 'SELECT count(*) FROM post'")? == "0");
     let refusal = fails(&mut home.command("resolve 'phòng khám.example'")?, 2)?;
     ensure!(refusal.contains("domain: holds ' '"), "{refusal}");
-    Ok(())
-}
-
-fn a_tenant_can_use_the_built_in_example_schema(home: &Home) -> Result<()> {
-    home.ok("tenant create hospital --region vn --channel ehr")?;
-    ensure!(home.ok("psql hospital -- -Atc 'SELECT count(*) FROM patient'")? == "0");
     Ok(())
 }
 

@@ -25,6 +25,21 @@ const NEWEST_EVERY: Duration = Duration::from_secs(30);
 /// Compressed pieces of files, by hash.
 type Chunks = HashMap<Vec<u8>, Vec<u8>>;
 
+/// Where the agent gets channels from. In production that is the registry.
+#[tonic::async_trait]
+pub trait ChannelSource: Send + Sync {
+    /// Returns the channel as it was pushed at `revision`, or as a later push left it.
+    async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error>;
+
+    /// Updates [`ChannelSource::newest_versions`], unless it was updated recently.
+    async fn refresh_newest_versions(&self) {}
+
+    /// The newest version of each channel, as of the last refresh.
+    fn newest_versions(&self) -> HashMap<String, u32> {
+        HashMap::new()
+    }
+}
+
 /// The channels that this agent has fetched.
 pub struct PushedChannels {
     api: Api,
@@ -53,10 +68,11 @@ impl PushedChannels {
             newest_asked: Mutex::default(),
         }
     }
+}
 
-    /// Returns the channel as it was pushed at `revision`. If that revision is not cached, the channel is fetched from
-    /// the registry, and may then come from a later push.
-    pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
+#[tonic::async_trait]
+impl ChannelSource for PushedChannels {
+    async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
         // Each trial run of pushed migrations has its own temporary channel. Evict all trial channels except `name`.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
         self.cache.lock().retain(|other, _| is_kept(other));
@@ -76,8 +92,7 @@ impl PushedChannels {
         Ok(channel)
     }
 
-    /// Asks the registry for each channel's newest version, unless it was asked within [`NEWEST_EVERY`].
-    pub async fn refresh_newest_versions(&self) {
+    async fn refresh_newest_versions(&self) {
         {
             let mut asked = self.newest_asked.lock();
             if asked.is_some_and(|at| at.elapsed() < NEWEST_EVERY) {
@@ -97,11 +112,12 @@ impl PushedChannels {
         }
     }
 
-    /// The newest version of each channel, as of the last [`PushedChannels::refresh_newest_versions`].
-    pub fn newest_versions(&self) -> HashMap<String, u32> {
+    fn newest_versions(&self) -> HashMap<String, u32> {
         self.newest.lock().clone()
     }
+}
 
+impl PushedChannels {
     async fn listing(&self, name: &str) -> Result<SchemaChannel, Error> {
         let request = GetSchemaRequest { channel: name.to_owned(), ..Default::default() };
         let response = self.api.schemas().get_schema(request).await;

@@ -86,7 +86,7 @@ groups:
           severity: warning
         annotations:
           summary: "Some tenants on {{ $labels.instance }} have no metrics"
-          description: "Tenants without metrics: {{ $value }}. Prometheus alerts do not cover them."
+          description: "Tenants without metrics: {{ $value }}. Prometheus alerts do not cover them. The server has far more tenants than a group should hold."
           runbook_url: docs/runbooks/alerts-not-delivered.md#tenants-have-no-metrics
 
       - alert: PostgresDown

@@ -147,7 +147,7 @@ tests:
               description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
               runbook_url: docs/runbooks/standby-down.md#replication-lag
 
-  # One agent hosts more tenants than it has series for.
+  # One server is so far beyond the capacity of a group that its agent leaves tenants out.
   - interval: 1m
     input_series:
       - series: 'reeve_metrics_tenant_series_dropped{job="reeve-agent", instance="vn-1:7413"}'
@@ -167,7 +167,7 @@ tests:
               instance: vn-1:7413
             exp_annotations:
               summary: Some tenants on vn-1:7413 have no metrics
-              description: "Tenants without metrics: 3. Prometheus alerts do not cover them."
+              description: "Tenants without metrics: 3. Prometheus alerts do not cover them. The server has far more tenants than a group should hold."
               runbook_url: docs/runbooks/alerts-not-delivered.md#tenants-have-no-metrics
 
   # Rows grow old: one alert or the other, never both.

@@ -313,6 +313,8 @@ mod tests {
         };
         assert_eq!(shown(5_003), (5_000, 3));
         assert_eq!(shown(5_000), (5_000, 0));
+        let full = reeve_domain::group::CAPACITY_DEFAULT;
+        assert_eq!(shown(full.into()), (full as usize, 0), "every tenant of a full group has metrics");
     }
 
     #[test]

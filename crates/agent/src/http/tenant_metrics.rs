@@ -28,7 +28,7 @@ pub(super) struct TenantMetrics {
 
 type Labels = [(&'static str, String); 1];
 
-/// The maximum number of tenants that get series.
+/// The maximum number of tenants that get series. It is only a safeguard, far above the capacity of a group.
 const SERIES_TENANTS_MAX: usize = 5_000;
 
 impl TenantMetrics {

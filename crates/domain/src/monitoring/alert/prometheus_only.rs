@@ -542,7 +542,8 @@ alerts! {
     }
 
     MetricsSeriesCapped {
-        when: "An agent hosts more than the 5,000 tenants for which it exports metrics",
+        when: "A server has over 5,000 tenants, the most for which an agent exports metrics. A group is full \
+            long before that, so this does not happen in normal use",
         runbook: "alerts-not-delivered.md#tenants-have-no-metrics",
         prometheus: &[PrometheusRule {
             program: Program::Agent,
@@ -550,7 +551,8 @@ alerts! {
             delay_ms: 5 * MINUTE,
             severity: Severity::Warning,
             summary: "Some tenants on {{ $labels.instance }} have no metrics",
-            description: "Tenants without metrics: {{ $value }}. Prometheus alerts do not cover them.",
+            description: "Tenants without metrics: {{ $value }}. Prometheus alerts do not cover them. The server has \
+                far more tenants than a group should hold.",
         }],
     }
 }

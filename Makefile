@@ -26,14 +26,14 @@ release: ## build the three programs, optimized
 
 release-pgo: ## the same with fat LTO and a profile-guided registry; an hour on two cores
 	@scripts/setup.sh bench
-	@scripts/release-pgo.sh
+	@scripts/release/release-pgo.sh
 
 package: ## Debian packages and a tarball of the optimized programs, and the client packages
 	@scripts/setup.sh release
-	@scripts/package.sh
+	@scripts/release/package.sh
 
 check-install: setup ## try `cargo install --git` and the client as a git dependency, from the last commit
-	@scripts/check-install.sh
+	@scripts/release/check-install.sh
 
 demo: build ## run a fleet of eight hospitals with injected failures, in a few minutes; SCHEMA=DIR uses your migrations
 ifdef SCHEMA
@@ -61,44 +61,44 @@ test-all: ## the same with the long tests and the newest PostgreSQL; SHARD=1/4 r
 
 coverage: export COVERAGE = 1
 coverage: test ## `make test` on a build with counters: check the coverage gate, and write HTML
-	@scripts/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
+	@scripts/testing/coverage-html.sh "$(CARGO_TARGET_DIR)/profiles"
 
 bench: ## compare the registry with a local etcd: ratios, plots and a CPU profile; ARGS=--quick is a smoke test
-	@scripts/bench.sh $(ARGS)
+	@scripts/bench/bench.sh $(ARGS)
 
 bench-backup: setup ## compare backup and restore with pg_dump and pg_restore at 200 MB and 2 GB, and time the database swap
-	@scripts/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
+	@scripts/bench/bench-build.sh reeve-registry reeve-agent reeve-bench-backup
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-backup" $(ARGS)
 
 bench-cdc: setup ## measure change streams: against pg_recvlogical, with 2,000 tables, and when idle; ARGS is the number of rows
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench/bench_cdc.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-databases: setup ## time connecting, onboarding and the isolation check, with up to 1,000 tenants on one PostgreSQL
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench/bench-databases.sh "$(CARGO_TARGET_DIR)/release"
 
 bench-external: setup ## compare an external group with an own one, count an idle agent's connections, and time an adoption; ARGS is the two numbers of tenants
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench_external.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench/bench_external.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-failover: setup ## compare write downtime with Patroni: TRIALS (10) each of a lost host, a killed PostgreSQL and a switchover
-	@scripts/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
+	@scripts/bench/bench-failover.sh --trials "$(or $(TRIALS),10)" $(ARGS)
 
 bench-monitoring: setup ## measure a flood of errors, and the checks of 1,000 tenants; ARGS is the number of tenants, of rounds and of seconds
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench_monitoring.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench/bench_monitoring.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-move: setup ## compare an online move with PostgreSQL's own subscription, and time its pause; ARGS is the sizes in MB (200 2000)
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@scripts/bench_move.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@scripts/bench/bench_move.py "$(CARGO_TARGET_DIR)/release" $(ARGS)
 
 bench-node: setup ## compare the NestJS example with one on a fixed DATABASE_URL, then touch 1,000 tenants
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent
-	@REEVE_BIN_DIR="$(CARGO_TARGET_DIR)/release" scripts/node.sh bench $(ARGS)
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent
+	@REEVE_BIN_DIR="$(CARGO_TARGET_DIR)/release" scripts/clients/node.sh bench $(ARGS)
 
 bench-rollout: setup ## compare a migration of 200 tenants with a psql loop, and time a no-op rollout over 10,000
-	@scripts/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
+	@scripts/bench/bench-build.sh reeve reeve-registry reeve-agent reeve-bench-rollout
 	@"$(CARGO_TARGET_DIR)/release/reeve-bench-rollout" $(ARGS)
 
 chaos: ## inject random faults for MINUTES (10) from SEED; a failed round prints how to reproduce it
@@ -111,17 +111,17 @@ sim: ## run SEEDS (1000) simulations, starting at SEED (1); a failed run prints 
 		cargo test --locked --quiet --profile sim -p reeve-consensus --features mutants --lib sim::seeds::long::random_faults -- --nocapture
 
 deny: ## check the dependencies' licences, sources and bans
-	@scripts/deny.sh
+	@scripts/lint/deny.sh
 
 buf: ## lint the proto files
 	@scripts/setup.sh ci
-	@scripts/buf.sh
+	@scripts/lint/buf.sh
 
 alerts: ## check the alerts and run their tests
-	@scripts/alerts.sh
+	@scripts/lint/alerts.sh
 
 site: ## build the manual into a searchable static site; fails on a broken link
-	@scripts/site.sh
+	@scripts/docs/site.sh
 
 docs: ## build the API documentation of every crate
 	@AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo doc --locked --workspace --no-deps --features reeve-client/axum,reeve-client/metrics,reeve-client/mock,reeve-client/token

@@ -7,7 +7,7 @@
 #                             Python and Node, and complete words in every shell
 #   scripts/setup.sh test-all and to install Debian 13 in a folder, and run the container image with podman unless Docker works
 #   scripts/setup.sh ci       as for test: npm also brings what lints the proto files
-#   scripts/setup.sh bench    to make a profile-guided build and measure it beside etcd (scripts/etcd.sh fetches that one),
+#   scripts/setup.sh bench    to make a profile-guided build and measure it beside etcd (scripts/tools/etcd.sh fetches that one),
 #                             and to profile where perf can be had
 # Says nothing and changes nothing when all is there.
 set -euo pipefail
@@ -33,7 +33,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     cargo clippy --version >/dev/null 2>&1 || rustup --quiet component add clippy
 fi
 # Debian has no LLVM that reads this compiler's profiles. Only coverage and the profile-guided build need one.
-if [[ $purpose =~ ^(test|ci|bench)$ ]] && ! "$(dirname "$0")/llvm.sh" profdata >/dev/null 2>&1; then
+if [[ $purpose =~ ^(test|ci|bench)$ ]] && ! "$(dirname "$0")/tools/llvm.sh" profdata >/dev/null 2>&1; then
     rustup --quiet component add llvm-tools || echo "setup: rustup could not install llvm-tools; continuing without them"
 fi
 

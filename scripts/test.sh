@@ -117,7 +117,7 @@ with_cached_initdb() {
         "$@"
         return
     fi
-    scripts/cached-initdb.sh --install "$REEVE_TEST_PG_BIN" "$postgres"
+    scripts/testing/cached-initdb.sh --install "$REEVE_TEST_PG_BIN" "$postgres"
     REEVE_TEST_PG_BIN=$postgres/bin REEVE_AGENT_POSTGRES__BIN_DIR=$postgres/bin "$@"
 }
 # The quick tier keeps its files in memory, where fsync is free. It needs room for several fleets, and runs scripts from there.
@@ -134,7 +134,7 @@ memory_or_disk() {
 # Without them, the upgrade test reports itself as skipped.
 build_last_release() {
     local programs status=0
-    programs=$(scripts/last-release.sh) || status=$?
+    programs=$(scripts/release/last-release.sh) || status=$?
     [ $status != 3 ] || return 0
     [ $status = 0 ] || return $status
     export REEVE_LAST_RELEASE_BIN_DIR=$programs
@@ -147,7 +147,7 @@ nextest() {
     if $only_failed; then
         [ -e "$list" ] || return 0
         report=$reports/$name-failed.xml
-        filterset="($filterset) & ($(scripts/test_results.py filterset "$list"))"
+        filterset="($filterset) & ($(scripts/testing/test_results.py filterset "$list"))"
     fi
     $has_node || filterset="($filterset) - ($needs_node)"
     echo "== temporary files are in ${TMPDIR:-/tmp}"
@@ -161,7 +161,7 @@ nextest() {
     if [ -e "$junit" ]; then
         mv "$junit" "$report"
         written_reports+=("$report")
-        scripts/test_results.py record "$report" "$list"
+        scripts/testing/test_results.py record "$report" "$list"
     fi
     if $is_interrupted; then exit 130; fi
 }
@@ -184,7 +184,7 @@ lint_minimal_client() {
 has_node=true
 choose_node() {
     local node
-    if node=$(scripts/tool.sh node); then
+    if node=$(scripts/tools/tool.sh node); then
         [ "$node" = "$(command -v node)" ] || PATH=${node%/*}:$PATH
         return
     fi
@@ -192,20 +192,20 @@ choose_node() {
     echo "the tests of the Node package, the console, REST and sign-in: install Node 26, or micromamba" >>"$REEVE_NOT_PLAYED"
 }
 install_node_libraries() {
-    scripts/node.sh build && scripts/browser.sh && scripts/rest-tools.sh node && scripts/oidc-provider.sh
+    scripts/clients/node.sh build && scripts/tools/browser.sh && scripts/tools/rest-tools.sh node && scripts/tools/oidc-provider.sh
 }
 # Where they cannot be installed, their tests are listed as skipped.
 install_key_services() {
     local tool
     for tool in vault moto_server; do
-        scripts/tool.sh $tool >/dev/null || [ $? = 3 ] || return 1
+        scripts/tools/tool.sh $tool >/dev/null || [ $? = 3 ] || return 1
     done
 }
 run_newest() {
     local bin status=0 none=fail
     local tests='package(=reeve-agent) | package(=reeve-database) | package(=reeve-system) & test(/^external::/)'
     tests+=' | package(=reeve-deploy) & test(/^lifecycle::(a_few|long::many)_seeds_/)'
-    bin=$(scripts/postgres.sh) || status=$?
+    bin=$(scripts/tools/postgres.sh) || status=$?
     if [ $status = 3 ]; then
         echo "the agent's tests on PostgreSQL 18: install the package postgresql-18, or micromamba" >>"$REEVE_NOT_PLAYED"
         return 0
@@ -227,14 +227,14 @@ judge_leaks() {
 }
 report_coverage() {
     local gate=(--no-gate)
-    if ! scripts/llvm.sh cov >/dev/null 2>&1; then
+    if ! scripts/tools/llvm.sh cov >/dev/null 2>&1; then
         echo "coverage and its gate: run rustup component add llvm-tools" >>"$REEVE_NOT_PLAYED"
         return
     fi
     if [ "$tier" != long ] && [ -z "$shard" ] && ! $only_failed && ! is_selection && $has_node; then gate=(); fi
     scripts/cargo.sh build "${packages[@]}" --bins --tests --message-format=json 2>/dev/null |
         sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | sort -u >"$objects"
-    scripts/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
+    scripts/testing/coverage.sh "$profiles" "$objects" "${gate[@]}" || failed+=(coverage)
 }
 check_leaks() { judge_leaks || failed+=(secrets); }
 has_agent_tests() { [ ${#packages[@]} -eq 0 ] || [[ " ${packages[*]} " =~ \ reeve-(agent|database|deploy|system)\  ]]; }
@@ -256,19 +256,19 @@ if ! is_selection; then
     phase "build and lints" build_and_lint
     [ "$tier" = quick ] || check client-without-features lint_minimal_client
     [ "$tier" != lint ] || exit ${#failed[@]}
-    phase "libraries of the Python and Node clients" scripts/interop.sh
+    phase "libraries of the Python and Node clients" scripts/tools/interop.sh
     phase "Vault and moto" install_key_services
     if $has_node; then phase "the Node package, and the web tests' libraries" install_node_libraries; fi
-    phase "the Python package" scripts/python.sh install
+    phase "the Python package" scripts/clients/python.sh install
     if [ "$tier" != quick ]; then
-        phase Schemathesis scripts/rest-tools.sh python
+        phase Schemathesis scripts/tools/rest-tools.sh python
         phase "programs of the last release" build_last_release
     fi
 fi
 take_oldest
 phase tests run_tests
 check doc-tests scripts/cargo.sh test --no-fail-fast --doc
-TMPDIR=$(memory_or_disk) check quickstart scripts/check_quickstart.py "$CARGO_TARGET_DIR/debug"
+TMPDIR=$(memory_or_disk) check quickstart scripts/docs/check_quickstart.py "$CARGO_TARGET_DIR/debug"
 if [ "$tier" != quick ] && has_agent_tests; then phase "tests on the newest PostgreSQL" run_newest; fi
 if [ -e "$REEVE_LEAK_REPORT" ] || { ! is_selection && ! $only_failed; }; then
     phase "scan of test files for leaked secrets" check_leaks
@@ -277,7 +277,7 @@ if [ "${COVERAGE:-}" = 1 ]; then phase coverage report_coverage; fi
 
 if [ ${#written_reports[@]} -gt 0 ]; then
     echo "== the slowest tests"
-    scripts/test_results.py slowest "${written_reports[@]}"
+    scripts/testing/test_results.py slowest "${written_reports[@]}"
 fi
 echo "== $SECONDS s in total; JUnit reports are in $reports"
 if [ -s "$REEVE_NOT_PLAYED" ]; then

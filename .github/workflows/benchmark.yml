@@ -54,4 +54,4 @@ jobs:
         env:
           CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
           STATUS: ${{ needs.bench.result }}
-        run: scripts/post_results.py benchmark results/summary.json --status "$STATUS" --run-url "$RUN_URL"
+        run: scripts/testing/post_results.py benchmark results/summary.json --status "$STATUS" --run-url "$RUN_URL"

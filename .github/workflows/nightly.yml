@@ -78,7 +78,7 @@ jobs:
           PART: ${{ matrix.part }}
         run: |
           status=0
-          scripts/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
+          scripts/testing/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
           [ ! -e mutants.out/report.md ] || cat mutants.out/report.md >>"$GITHUB_STEP_SUMMARY"
           exit "$status"
       - uses: actions/upload-artifact@v7
@@ -117,10 +117,10 @@ jobs:
         env:
           CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
           STATUS: ${{ needs.test-all.result }}
-        run: scripts/post_results.py coverage results/test-all/profiles/summary.json --status "$STATUS" --run-url "$RUN_URL"
+        run: scripts/testing/post_results.py coverage results/test-all/profiles/summary.json --status "$STATUS" --run-url "$RUN_URL"
       - name: Post mutants results
         if: ${{ !cancelled() }}
         env:
           CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
           STATUS: ${{ needs.mutants.result }}
-        run: scripts/post_results.py mutants results/mutants --status "$STATUS" --run-url "$RUN_URL"
+        run: scripts/testing/post_results.py mutants results/mutants --status "$STATUS" --run-url "$RUN_URL"

@@ -37,7 +37,7 @@ jobs:
             echo "One of the two runs has no $KIND results."
             exit 0
           fi
-          scripts/regressions.sh "$KIND" "$RUNNER_TEMP/before/summary.json" "$RUNNER_TEMP/after/summary.json" >comment.md
+          scripts/testing/regressions.sh "$KIND" "$RUNNER_TEMP/before/summary.json" "$RUNNER_TEMP/after/summary.json" >comment.md
           [ -s comment.md ] || exit 0
           number=$(gh api --method GET "repos/$GITHUB_REPOSITORY/pulls" --raw-field "head=$HEAD" --jq '.[0].number // empty')
           [ -z "$number" ] || gh pr comment "$number" --body-file comment.md

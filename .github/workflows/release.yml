@@ -28,7 +28,7 @@ jobs:
       # In a container the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv
-      - run: scripts/check_release.py "$TAG"
+      - run: scripts/release/check_release.py "$TAG"
       - uses: actions/setup-node@v6
         with:
           node-version: "26"

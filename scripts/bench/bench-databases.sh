@@ -2,9 +2,9 @@
 # What tenants' databases cost on one real PostgreSQL of `reeve dev`: coming in as a service, onboarding, and a round of the
 # isolation audit with 250 and 1 000 of them; the agent's CPU while those are idle.
 # It needs 12 GB of disk; keep the machine quiet.
-#   scripts/bench-databases.sh BIN_DIR    `make bench-databases` builds the programs, and names their folder
+#   scripts/bench/bench-databases.sh BIN_DIR    `make bench-databases` builds the programs, and names their folder
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 PATH=${1:?the folder with reeve, reeve-registry and reeve-agent}:$PATH
 dir=$(mktemp -d)

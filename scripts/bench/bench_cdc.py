@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures change streams: against pg_recvlogical, with 2,000 tables, and what idle ones cost while a neighbour writes.
 
-scripts/bench_cdc.py BIN_DIR [ROWS]    `make bench-cdc` builds the programs
+scripts/bench/bench_cdc.py BIN_DIR [ROWS]    `make bench-cdc` builds the programs
 """
 
 import json

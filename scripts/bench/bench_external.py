@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares an external group with an own one, counts the connections of an idle agent, and times an adoption.
 
-scripts/bench_external.py BIN_DIR [TENANTS [IDLE_TENANTS]]    `make bench-external` builds the programs
+scripts/bench/bench_external.py BIN_DIR [TENANTS [IDLE_TENANTS]]    `make bench-external` builds the programs
 """
 
 import os

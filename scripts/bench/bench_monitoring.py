@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what monitoring costs: during a flood of errors, and in the periodic checks of many tenants.
 
-scripts/bench_monitoring.py BIN_DIR [TENANTS [ROUNDS [SECONDS]]]    `make bench-monitoring` builds the programs
+scripts/bench/bench_monitoring.py BIN_DIR [TENANTS [ROUNDS [SECONDS]]]    `make bench-monitoring` builds the programs
 
 The defaults are 1000, 6 and 5. 0 tenants leaves out the periodic checks, and 0 rounds leaves out the flood.
 """

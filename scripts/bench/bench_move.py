@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Moves a tenant under pgbench and the NestJS example, and compares that with PostgreSQL's own subscription.
 
-scripts/bench_move.py BIN_DIR [MEGABYTES...]    `make bench-move` builds the programs; 200 and 2000 by default
+scripts/bench/bench_move.py BIN_DIR [MEGABYTES...]    `make bench-move` builds the programs; 200 and 2000 by default
 """
 
 import json
@@ -19,7 +19,7 @@ from pathlib import Path
 
 from bench_cdc import push, run, sql, wait
 
-NODE = str(Path(__file__).with_name("node.sh"))
+NODE = str(Path(__file__).resolve().parents[1] / "clients/node.sh")
 MEGABYTES_PER_SCALE = 15
 PGBENCH_RATE = 200
 BACKLOG_TRANSACTIONS = 40_000

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Builds, checks and packs clients/node, in a copy under ~/.cache/reeve/node, with the libraries that test/package-lock.json pins.
-#   scripts/node.sh build            compile the package, its example and its tests, and print their folder
-#   scripts/node.sh lint             the same, then Prettier and ESLint
-#   scripts/node.sh format           rewrite the sources with Prettier
-#   scripts/node.sh test SUITE       run the tests in test/SUITE: unit, or fleet, moves, install and versions, which need REEVE_BIN_DIR
-#   scripts/node.sh pack DIR         write the npm tarball there, and print its path
-#   scripts/node.sh driver           the driver of the contract in tests/interop
-#   scripts/node.sh bench [OPTIONS]  the benchmark of the example
-#   scripts/node.sh load HOST [N]    start the example, and send it requests from N clients until stdin closes
+#   scripts/clients/node.sh build            compile the package, its example and its tests, and print their folder
+#   scripts/clients/node.sh lint             the same, then Prettier and ESLint
+#   scripts/clients/node.sh format           rewrite the sources with Prettier
+#   scripts/clients/node.sh test SUITE       run the tests in test/SUITE: unit, or fleet, moves, install and versions, which need REEVE_BIN_DIR
+#   scripts/clients/node.sh pack DIR         write the npm tarball there, and print its path
+#   scripts/clients/node.sh driver           the driver of the contract in tests/interop
+#   scripts/clients/node.sh bench [OPTIONS]  the benchmark of the example
+#   scripts/clients/node.sh load HOST [N]    start the example, and send it requests from N clients until stdin closes
 # Exit 3: Node is missing or too old.
 set -euo pipefail
-repository=$(cd "$(dirname "$0")/.." && pwd)
+repository=$(cd "$(dirname "$0")/../.." && pwd)
 cache=$HOME/.cache/reeve/node
 source=$repository/clients/node
 
@@ -60,7 +60,7 @@ compile() {
 }
 
 # The tools, the tests and the example need Node 26; the package itself runs on Node 20 and later.
-node=$("$repository/scripts/tool.sh" node)
+node=$("$repository/scripts/tools/tool.sh" node)
 PATH=${node%/*}:$PATH
 command -v npm >/dev/null || { echo "node: npm is missing" >&2 && exit 3; }
 command=${1:-}

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
 # Builds, checks and runs the Python package. The tests use the built wheel, installed outside the checkout.
-#   scripts/python.sh install        the locked libraries and the wheel; both are kept until they change
-#   scripts/python.sh wheel DIR      copies the wheel there, and prints its path
-#   scripts/python.sh check          mypy
-#   scripts/python.sh test [NAME…]   unittest; test_fleet needs `reeve` on PATH
-#   scripts/python.sh driver         the contract's driver
-#   scripts/python.sh run ARGS…      Python with the package
+#   scripts/clients/python.sh install        the locked libraries and the wheel; both are kept until they change
+#   scripts/clients/python.sh wheel DIR      copies the wheel there, and prints its path
+#   scripts/clients/python.sh check          mypy
+#   scripts/clients/python.sh test [NAME…]   unittest; test_fleet needs `reeve` on PATH
+#   scripts/clients/python.sh driver         the contract's driver
+#   scripts/clients/python.sh run ARGS…      Python with the package
 # DJANGO=6.1.4 selects that version in place of the locked one, on Python 3.13. Exit 3: that Python is not available.
 set -euo pipefail
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 package=$root/clients/python
 cache=$HOME/.cache/reeve/python
 export PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 interpreter=python3
-[ -z "${DJANGO:-}" ] || interpreter=$("$root/scripts/tool.sh" python3.13)
+[ -z "${DJANGO:-}" ] || interpreter=$("$root/scripts/tools/tool.sh" python3.13)
 django=${DJANGO:+$cache/django-$DJANGO}
 
 digest() { sha256sum | cut -c 1-16; }

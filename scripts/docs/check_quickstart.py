@@ -15,7 +15,7 @@ from pathlib import Path
 
 from guide_pages import FLEETS, HELPERS, Fleet, Page
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 600
 END_OF_OUTPUT = "--- end of command ---"
 BLOCK = r"^ *```(?P<kind>console|sh)\n(?P<block>.*?)^ *```"
@@ -51,7 +51,7 @@ def adapted(page: Page, written: list[Command]) -> list[Command]:
     lines = [line for command in written for line in (command.text, *command.shown)]
     for text in (*page.values, *page.before, *page.left_out):
         if not any(text in line for line in lines):
-            sys.exit(f"{page.path} no longer has {text!r}; update scripts/guide_pages.py")
+            sys.exit(f"{page.path} no longer has {text!r}; update scripts/docs/guide_pages.py")
     steps = [Command(text) for text in page.prepare]
     for command in written:
         if any(text in command.text for text in page.left_out):

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds the manual into a static site with Sphinx. A broken link or anchor, or a page that no list names, fails the build.
-#   scripts/site.sh [SOURCE OUTPUT]   by default this checkout, and site/ in the build folder
-#   scripts/site.sh --python          prints the path of the Python that has Sphinx
+#   scripts/docs/site.sh [SOURCE OUTPUT]   by default this checkout, and site/ in the build folder
+#   scripts/docs/site.sh --python          prints the path of the Python that has Sphinx
 # Exit 3: Sphinx could not be installed.
 set -euo pipefail
-root=$(cd "$(dirname "$0")/.." && pwd)
-requirements=$root/scripts/site/requirements.txt
+root=$(cd "$(dirname "$0")/../.." && pwd)
+requirements=$root/scripts/docs/site/requirements.txt
 venv=$HOME/.cache/reeve/site-$({ python3 --version && cat "$requirements"; } | sha256sum | cut -c 1-16)
 export PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
@@ -37,7 +37,7 @@ fi
 # Always from scratch: an incremental build keeps deleted pages, and does not check links into changed ones.
 draft=$(mktemp -d)
 trap 'rm -rf "$draft"' EXIT
-"$venv/bin/python" -m sphinx --quiet --fail-on-warning --jobs auto --conf-dir "$root/scripts/site" \
+"$venv/bin/python" -m sphinx --quiet --fail-on-warning --jobs auto --conf-dir "$root/scripts/docs/site" \
     --doctree-dir "$draft/doctrees" "$source" "$draft/site"
 cp "$draft/site/README.html" "$draft/site/index.html"
 rm -rf "$output"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lints shell with shellcheck and Python with ruff, and type-checks the Python scripts. Exit 3: a tool could not be had here.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 version=0.17.8
 venv=$HOME/.cache/reeve/ruff-$version
@@ -11,13 +11,13 @@ mypy_version=2.5.0
 mypy_venv=$HOME/.cache/reeve/mypy-$mypy_version
 [ -x "$mypy_venv/bin/mypy" ] || { python3 -m venv "$mypy_venv" && "$mypy_venv/bin/pip" install --quiet "mypy==$mypy_version"; } || exit 3
 
-git ls-files -z '*.sh' .ci/run ':!scripts/bench.sh' | xargs -0 shellcheck
+git ls-files -z '*.sh' .ci/run ':!scripts/bench/bench.sh' | xargs -0 shellcheck
 "$venv/bin/ruff" check --no-cache
-"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*.py scripts/tests/*.py
-sphinx_python=$(scripts/site.sh --python)
-"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null --python-executable "$sphinx_python" scripts/site/conf.py
-scripts/python.sh check
-node=$(scripts/tool.sh node)
+"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null scripts/*/*.py
+sphinx_python=$(scripts/docs/site.sh --python)
+"$mypy_venv/bin/mypy" --strict --cache-dir=/dev/null --python-executable "$sphinx_python" scripts/docs/site/conf.py
+scripts/clients/python.sh check
+node=$(scripts/tools/tool.sh node)
 PATH=${node%/*}:$PATH
-scripts/browser.sh lint
-scripts/oidc-provider.sh lint
+scripts/tools/browser.sh lint
+scripts/tools/oidc-provider.sh lint

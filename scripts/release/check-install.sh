@@ -3,7 +3,7 @@
 # `reeve-client` as the dependency of a new project. Both are built from nothing.
 set -euo pipefail
 
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 url=file://$PWD
 commit=$(git rev-parse --short=12 HEAD)
 work=$(mktemp -d)

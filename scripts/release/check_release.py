@@ -9,7 +9,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TAG = re.compile(r"v([0-9]+\.[0-9]+\.[0-9]+)")
 # Each manifest, and the keys that lead to its version.
 MANIFESTS = {

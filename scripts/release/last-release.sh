@@ -2,7 +2,7 @@
 # Prints the folder with the last release's programs, which it builds from the git history on first use.
 # REEVE_LAST_RELEASE_BIN_DIR names ready-made ones instead. Exit 3: this checkout lacks that commit.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 commit=c2ad7153
 programs=${REEVE_LAST_RELEASE_BIN_DIR:-$HOME/.cache/reeve/release-$commit}

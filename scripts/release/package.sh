@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds four Debian packages, a tarball and the client packages, and prints their paths.
-#   scripts/package.sh [--programs DIR] [--out DIR] [--revision REVISION]
+#   scripts/release/package.sh [--programs DIR] [--out DIR] [--revision REVISION]
 # --programs takes ready-made programs instead of building them. The Debian revision is by default the commit's time and
 # hash, so a later commit is an upgrade. MAINTAINER names the packages' maintainer.
 set -euo pipefail
@@ -18,11 +18,11 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 # Checked before the long build. The packages' library dependencies come from it.
 command -v dpkg-shlibdeps >/dev/null || { echo "package: dpkg-shlibdeps is missing; install dpkg-dev" >&2 && exit 1; }
-cargo_deb=$(scripts/tool.sh cargo-deb)
+cargo_deb=$(scripts/tools/tool.sh cargo-deb)
 
 if [ -z "$programs" ]; then
     cargo build --release --locked -p reeve-cli -p reeve-agent -p reeve-registry
@@ -71,11 +71,11 @@ echo "$out/$name.tar.gz"
 
 # A machine that builds only the servers' packages needs no Node.
 status=0
-scripts/node.sh pack "$out" || status=$?
+scripts/clients/node.sh pack "$out" || status=$?
 [ $status != 3 ] || echo "package: the npm tarball was not built" >&2
 [ $status = 0 ] || [ $status = 3 ] || exit $status
 if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    scripts/python.sh wheel "$out"
+    scripts/clients/python.sh wheel "$out"
 else
     echo "package: the wheel was not built; it needs Python 3.11 with python3-venv" >&2
 fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a release's programs, and packs what they store for tests/releases.
-#   scripts/record-release.sh PROGRAMS ARCHIVE
+#   scripts/release/record-release.sh PROGRAMS ARCHIVE
 set -euo pipefail
 
 programs=$(realpath "${1:?the folder with the programs}")

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds the programs into `dist` below the target folder, the registry with profile-guided optimization: an instrumented
 # build runs the benchmark's loads, and its profile guides a second build (docs/contributing/decisions/0027).
-#   scripts/release-pgo.sh                  reeve, reeve-agent and reeve-registry
-#   scripts/release-pgo.sh reeve-registry   only those that are named
+#   scripts/release/release-pgo.sh                  reeve, reeve-agent and reeve-registry
+#   scripts/release/release-pgo.sh reeve-registry   only those that are named
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 : "${CARGO_TARGET_DIR:=$HOME/.cache/reeve/target}"
 target=$(realpath -m "$CARGO_TARGET_DIR")
@@ -22,14 +22,14 @@ registry_with() {
     read -ra flags <<<"${RUSTFLAGS-}"
     flags+=("$@")
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") CARGO_TARGET_DIR=$guided/$folder \
-        CARGO_BUILD_TARGET=$host scripts/bench-build.sh reeve-registry
+        CARGO_BUILD_TARGET=$host scripts/bench/bench-build.sh reeve-registry
 }
 
 guided_registry() {
     local profdata counts=$guided/counts profile=$guided/registry.profdata counting=$guided/counting/$host/lto
-    profdata=$(scripts/llvm.sh profdata)
+    profdata=$(scripts/tools/llvm.sh profdata)
     registry_with counting "-Cprofile-generate=$counts" -Cdebuginfo=0
-    scripts/bench-build.sh reeve-bench
+    scripts/bench/bench-build.sh reeve-bench
     # The same sources are not trained twice: other counts would build all of it anew.
     if [ "$counting/reeve-registry" -nt "$profile" ] || [ "$target/lto/reeve-bench" -nt "$profile" ]; then
         rm -rf "$counts"
@@ -48,7 +48,7 @@ for program; do
         built=$guided/final/$host/lto/$program
         ;;
     reeve | reeve-agent)
-        scripts/bench-build.sh "$program"
+        scripts/bench/bench-build.sh "$program"
         built=$target/lto/$program
         ;;
     *)

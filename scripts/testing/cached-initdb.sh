@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Stands in for initdb in the quick tier, which creates hundreds of servers. It runs the real initdb once for each set of
 # options, and copies the result.
-#   scripts/cached-initdb.sh --install BIN DIR   fills DIR/bin with links to the programs in BIN, and this script as initdb
+#   scripts/testing/cached-initdb.sh --install BIN DIR   fills DIR/bin with links to the programs in BIN, and this script as initdb
 set -euo pipefail
 
 if [ "${1-}" = --install ]; then

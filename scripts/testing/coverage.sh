@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Reads the profiles of an instrumented run, prints coverage by crate, and fails below the gate.
-#   scripts/coverage.sh PROFILES OBJECTS [--no-gate]      OBJECTS: a file naming one instrumented binary per line
+#   scripts/testing/coverage.sh PROFILES OBJECTS [--no-gate]      OBJECTS: a file naming one instrumented binary per line
 # What is generated (OUT_DIR), what only tests (tests/) and what is not ours is left out.
 set -euo pipefail
 
-here=$(cd "$(dirname "$0")/.." && pwd)
-cov=$("$here/scripts/llvm.sh" cov)
+here=$(cd "$(dirname "$0")/../.." && pwd)
+cov=$("$here/scripts/tools/llvm.sh" cov)
 foreign='(/build/[^/]+/[^/]+/out/|/tests/)'
 
 # llvm-cov crashes without saying which binary it could not read.
@@ -24,7 +24,7 @@ merged=$profiles/all.profdata
 
 find "$profiles" -name '*.profraw' -size +0 >"$profiles/list"
 [ -s "$profiles/list" ] || { echo "coverage: no profile in $profiles: nothing instrumented ran" >&2; exit 1; }
-"$("$here/scripts/llvm.sh" profdata)" merge --sparse --failure-mode=all --input-files="$profiles/list" -o "$merged"
+"$("$here/scripts/tools/llvm.sh" profdata)" merge --sparse --failure-mode=all --input-files="$profiles/list" -o "$merged"
 
 args=()
 while IFS= read -r object; do args+=(--object "$object"); done <"$objects"

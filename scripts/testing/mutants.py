@@ -13,7 +13,7 @@ from collections import Counter
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 ACCEPTED = "tests/accepted-mutants.txt"
 # `crates/domain/src/machine/apply.rs:12:5: replace + with - in apply`
 MUTANT = re.compile(r"(?P<file>[^:]+):\d+:\d+: (?P<change>.+)")
@@ -137,12 +137,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("target", choices=TARGETS)
     parser.add_argument("shard", nargs="?", default="0/1", help="K/N, where K counts from 0 (default: all mutants)")
-    parser.add_argument("--program", help="cargo-mutants (default: the one that scripts/tool.sh installs)")
+    parser.add_argument("--program", help="cargo-mutants (default: the one that scripts/tools/tool.sh installs)")
     parser.add_argument("--root", type=Path, default=ROOT, help="the workspace (default: this one)")
     args = parser.parse_args()
     root = args.root.resolve()
     try:
-        install = [str(ROOT / "scripts/tool.sh"), "cargo-mutants"]
+        install = [str(ROOT / "scripts/tools/tool.sh"), "cargo-mutants"]
         program = args.program or subprocess.check_output(install, encoding="utf-8").strip()
         report = run_shard(program, root, args.target, args.shard)
     except (IncompleteRunError, OSError, ValueError, subprocess.CalledProcessError) as error:

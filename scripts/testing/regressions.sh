@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints a Markdown table of the figures that got worse between two runs, or nothing.
-#   scripts/regressions.sh coverage BEFORE AFTER     profiles/summary.json of `make coverage`; worse by over 0.2 points
-#   scripts/regressions.sh benchmark BEFORE AFTER    bench/summary.json of `make bench`; worse by over 20 %
+#   scripts/testing/regressions.sh coverage BEFORE AFTER     profiles/summary.json of `make coverage`; worse by over 0.2 points
+#   scripts/testing/regressions.sh benchmark BEFORE AFTER    bench/summary.json of `make bench`; worse by over 20 %
 # Only numbers are taken from AFTER, which may come from a fork.
 set -euo pipefail
 

@@ -1,4 +1,4 @@
-"""Runs scripts/check_release.py on small checkouts, and on this one."""
+"""Runs scripts/release/check_release.py on small checkouts, and on this one."""
 
 import subprocess
 import tempfile
@@ -17,7 +17,7 @@ FILES = {
 
 
 def run(tag: str, root: Path) -> subprocess.CompletedProcess[str]:
-    command = [str(ROOT / "scripts/check_release.py"), tag, "--root", str(root)]
+    command = [str(ROOT / "scripts/release/check_release.py"), tag, "--root", str(root)]
     return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
 
 

@@ -45,7 +45,7 @@ class MutantsTest(unittest.TestCase):
     ) -> subprocess.CompletedProcess[str]:
         (self.root / "plan.json").write_text(json.dumps({"mutants": mutants, "status": status}))
         (self.root / "tests/accepted-mutants.txt").write_text(f"# A reason.\n\n{accepted}")
-        command = [str(SCRIPTS / "mutants.py"), target, "3/7", f"--program={self.program}", f"--root={self.root}"]
+        command = [str(SCRIPTS / "testing/mutants.py"), target, "3/7", f"--program={self.program}", f"--root={self.root}"]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     def test_only_a_new_survivor_fails(self) -> None:

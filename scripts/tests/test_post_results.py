@@ -53,7 +53,7 @@ class PostResultsTest(unittest.TestCase):
         self.write(f"{name}/report.json", report)
 
     def run_script(self, kind: str, path: Path, url: str) -> subprocess.CompletedProcess[str]:
-        command = [str(SCRIPTS / "post_results.py"), kind, str(path), "--status=failure", "--run-url=RUN"]
+        command = [str(SCRIPTS / "testing/post_results.py"), kind, str(path), "--status=failure", "--run-url=RUN"]
         # No proxy variables, so that the request stays on the loopback address.
         env = {"PATH": os.environ["PATH"], "CHAT_WEBHOOK_URL": url}
         ran = subprocess.run(command, env=env, capture_output=True, encoding="utf-8", check=False)

@@ -1,4 +1,4 @@
-"""Runs scripts/site.sh on a small manual."""
+"""Runs scripts/docs/site.sh on a small manual."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ import unittest
 import zipfile
 from pathlib import Path
 
-SCRIPT = Path(__file__).resolve().parents[1] / "site.sh"
+SCRIPT = Path(__file__).resolve().parents[1] / "docs/site.sh"
 PAGES = {
     "README.md": "# Reeve\n[The manual](docs/README.md)\n",
     "docs/README.md": """# Manual

@@ -5,7 +5,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-SCRIPT = Path(__file__).resolve().parent.parent / "test_results.py"
+SCRIPT = Path(__file__).resolve().parent.parent / "testing/test_results.py"
 
 
 class Results(unittest.TestCase):

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Prints a folder with the node_modules of tests/browser, installed once for each lock file.
-#   scripts/browser.sh lint   checks the console's script and those tests with ESLint and tsc instead
+#   scripts/tools/browser.sh lint   checks the console's script and those tests with ESLint and tsc instead
 set -euo pipefail
-cd "$(dirname "$0")/../tests/browser"
+cd "$(dirname "$0")/../../tests/browser"
 
 fail() {
     printf 'browser: %s\n' "$@" >&2

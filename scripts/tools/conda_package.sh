@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the bin folder of a conda-forge environment that a test needs, and installs it on first use.
-#   scripts/conda_package.sh NAME PACKAGE...
+#   scripts/tools/conda_package.sh NAME PACKAGE...
 # Exit 3: it cannot be installed here.
 set -euo pipefail
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the path of an etcd server: the one on this machine, or Debian's, unpacked below FOLDER and never installed,
 # so that no service is made or started.
-#   scripts/etcd.sh FOLDER
+#   scripts/tools/etcd.sh FOLDER
 set -euo pipefail
 
 folder=$1

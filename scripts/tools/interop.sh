@@ -2,7 +2,7 @@
 # Prints a folder with the libraries of the clients in Python and Node (python/bin/python, node_modules), as they are locked
 # in tests/interop: installed once, and anew when a lock file or an interpreter changes. What cannot be had is an error.
 set -euo pipefail
-cd "$(dirname "$0")/../tests/interop"
+cd "$(dirname "$0")/../../tests/interop"
 
 fail() {
     printf 'interop: %s\n' "$@" >&2

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Prints a folder with the files of tests/sso and their locked packages, which are installed once.
-#   scripts/oidc-provider.sh         for the tests of single sign-on
-#   scripts/oidc-provider.sh lint    runs ESLint and tsc there instead
+#   scripts/tools/oidc-provider.sh         for the tests of single sign-on
+#   scripts/tools/oidc-provider.sh lint    runs ESLint and tsc there instead
 set -euo pipefail
-cd "$(dirname "$0")/../tests/sso"
+cd "$(dirname "$0")/../../tests/sso"
 
 command -v npm >/dev/null || { echo "oidc-provider: npm is missing; try: scripts/setup.sh test" >&2 && exit 1; }
 files=(package.json package-lock.json provider.js dialects.js eslint.config.js tsconfig.json)

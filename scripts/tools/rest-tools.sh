@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Prints a folder with tools that test the REST API, as locked in crates/web/tests/tools. Each set is installed once, and
 # again when its lock file or interpreter changes.
-#   scripts/rest-tools.sh node      Spectral and newman, in node_modules/.bin
-#   scripts/rest-tools.sh python    Schemathesis, for bin/python
+#   scripts/tools/rest-tools.sh node      Spectral and newman, in node_modules/.bin
+#   scripts/tools/rest-tools.sh python    Schemathesis, for bin/python
 set -euo pipefail
-cd "$(dirname "$0")/../crates/web/tests/tools"
+cd "$(dirname "$0")/../../crates/web/tests/tools"
 
 fail() {
     printf 'rest-tools: %s\n' "$@" >&2
@@ -14,7 +14,7 @@ fail() {
 case ${1-} in
 node) interpreter=node lock=package-lock.json ;;
 python) interpreter=python3 lock=requirements.txt ;;
-*) fail "usage: scripts/rest-tools.sh node|python" ;;
+*) fail "usage: scripts/tools/rest-tools.sh node|python" ;;
 esac
 command -v $interpreter >/dev/null || fail "$interpreter is missing" "try: scripts/setup.sh test"
 sum=$({ $interpreter --version && cat $lock; } | sha256sum | cut -c 1-16)

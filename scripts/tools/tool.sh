@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Prints the path of a tool that packaging or the deployment tests need, and installs it in ~/.cache/reeve on first use.
-#   scripts/tool.sh cargo-deb|cargo-mutants                     built from crates.io
-#   scripts/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
-#   scripts/tool.sh cargo-deny                                  the same, or else built from crates.io
-#   scripts/tool.sh vault|moto_server                           the same, for the tests of key providers
-#   scripts/tool.sh node                                        the same, for Node 26 or later; Debian 12 has 18
-#   scripts/tool.sh python3.13                                  the same, for Django 6; Debian 12 has Python 3.11
-#   scripts/tool.sh node-20|node-22|node-24                     older versions that @reeve/client supports, from conda-forge
-#   scripts/tool.sh azurite-blob                                Microsoft's emulator of Azure Blob Storage, from npm
+#   scripts/tools/tool.sh cargo-deb|cargo-mutants                     built from crates.io
+#   scripts/tools/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
+#   scripts/tools/tool.sh cargo-deny                                  the same, or else built from crates.io
+#   scripts/tools/tool.sh vault|moto_server                           the same, for the tests of key providers
+#   scripts/tools/tool.sh node                                        the same, for Node 26 or later; Debian 12 has 18
+#   scripts/tools/tool.sh python3.13                                  the same, for Django 6; Debian 12 has Python 3.11
+#   scripts/tools/tool.sh node-20|node-22|node-24                     older versions that @reeve/client supports, from conda-forge
+#   scripts/tools/tool.sh azurite-blob                                Microsoft's emulator of Azure Blob Storage, from npm
 # Exit 3: it is not available.
 set -euo pipefail
 

@@ -117,8 +117,8 @@ END
 
 build_images() {
     local bud=(buildah bud --isolation chroot --pull-never --layers) weed prometheus
-    weed=$("$repo/scripts/tool.sh" weed)
-    prometheus=$("$repo/scripts/prometheus.sh" prometheus)
+    weed=$("$repo/scripts/tools/tool.sh" weed)
+    prometheus=$("$repo/scripts/tools/prometheus.sh" prometheus)
     # An earlier run leaves its containers in the storage.
     podman ps --all --external --quiet | xargs --no-run-if-empty podman rm --force
     if ! podman image exists "$base"; then
@@ -161,7 +161,7 @@ case ${ENGINE_STAGE:-} in
 build) build_images ;;
 serve) serve_podman ;;
 *)
-    compose=$("$repo/scripts/tool.sh" docker-compose)
+    compose=$("$repo/scripts/tools/tool.sh" docker-compose)
     if { docker info && docker buildx version; } >/dev/null 2>&1; then with_docker; else with_podman; fi
     ;;
 esac

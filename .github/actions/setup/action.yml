@@ -14,7 +14,7 @@ runs:
           ~/.cache/reeve/bin
           ~/.cache/reeve/.crates.toml
           ~/.cache/reeve/release-*
-        key: ${{ github.job }}-${{ hashFiles('Cargo.lock', '.config/nextest.toml', 'scripts/*.sh') }}
+        key: ${{ github.job }}-${{ hashFiles('Cargo.lock', '.config/nextest.toml', 'scripts/**/*.sh') }}
         restore-keys: ${{ github.job }}-
     - uses: mamba-org/setup-micromamba@v3
       with:

@@ -24,7 +24,7 @@ class Install(unittest.TestCase):
 
             run(sys.executable, "-m", "venv", "venv")
             python = (f"{folder}/venv/bin/python", "-I")
-            wheel = run(ROOT / "scripts/python.sh", "wheel", folder)
+            wheel = run(ROOT / "scripts/clients/python.sh", "wheel", folder)
             for source in (f"file://{wheel}", f"git+file://localhost{ROOT}#subdirectory=clients/python"):
                 run(*python, "-m", "pip", "install", "-q", f"reeve-client[binary,celery,django,pytest,sqlalchemy] @ {source}")
                 self.assertTrue(run(*python, "-c", USE).startswith(f"a {folder}/venv/"))

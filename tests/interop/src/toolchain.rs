@@ -26,7 +26,7 @@ pub fn root() -> PathBuf {
 impl Toolchain {
     /// Installs the Python and Node libraries if necessary, and generates the gRPC stubs.
     pub fn ready() -> Result<Toolchain> {
-        let script = root().join("scripts/interop.sh");
+        let script = root().join("scripts/tools/interop.sh");
         let kept = output(&mut Command::new(script))?;
         let tools = Toolchain { kept: kept.trim().into(), stubs: tempfile::tempdir()? };
         tools.make_stubs()?;

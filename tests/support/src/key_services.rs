@@ -34,16 +34,16 @@ impl Drop for Process {
 }
 
 impl Process {
-    /// Gets `tool` from `scripts/tool.sh`, starts it, and waits until its log contains `ready`. If the tool is not
+    /// Gets `tool` from `scripts/tools/tool.sh`, starts it, and waits until its log contains `ready`. If the tool is not
     /// available on this machine, records the test as skipped and returns `None`.
     fn start(tool: &str, arguments: impl Fn(u16) -> Vec<String>, ready: &str) -> Result<Option<Process>> {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool.sh");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tools/tool.sh");
         let found = Command::new(script).arg(tool).stderr(Stdio::inherit()).output()?;
         if found.status.code() == Some(3) {
             crate::skip(&format!("{tool} is not installed"))?;
             return Ok(None);
         }
-        ensure!(found.status.success(), "scripts/tool.sh {tool} failed");
+        ensure!(found.status.success(), "scripts/tools/tool.sh {tool} failed");
         let program = String::from_utf8(found.stdout)?;
         let folder = tempfile::tempdir()?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();

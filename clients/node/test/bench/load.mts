@@ -6,7 +6,7 @@ import { Load } from "../load.mjs";
 import { PACKAGE, serve } from "../support.mjs";
 
 const [host, clients = "8"] = process.argv.slice(2);
-if (!host) throw new Error("name one of the tenant's domains: scripts/node.sh load HOST [CLIENTS]");
+if (!host) throw new Error("name one of the tenant's domains: scripts/clients/node.sh load HOST [CLIENTS]");
 const count = positive("CLIENTS", Number(clients));
 const { child, url } = await serve(join(PACKAGE, "example/dist/main.js"), {});
 try {

@@ -16,7 +16,7 @@ const install = (cwd: string, ...args: string[]) =>
   run("npm", ["install", "--no-audit", "--no-fund", "--prefer-offline", ...args], { cwd, env });
 
 test("the example, built on the tarball, serves two tenants", async (t) => {
-  const tarball = (await run(join(REPOSITORY, "scripts/node.sh"), ["pack", work])).stdout.trim();
+  const tarball = (await run(join(REPOSITORY, "scripts/clients/node.sh"), ["pack", work])).stdout.trim();
   const cwd = join(work, "hospital");
   await cp(join(PACKAGE, "example"), cwd, { recursive: true, filter: isSource });
   // The libraries' versions are the pinned ones; npm drops those that the example does not need.

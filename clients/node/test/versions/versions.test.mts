@@ -62,7 +62,7 @@ async function copyWith(t: TestContext, libraries: string[], ...options: string[
 }
 
 async function assertPasses(cwd: string, node: string, ...paths: string[]): Promise<void> {
-  const program = (await run(join(REPOSITORY, "scripts/tool.sh"), [node])).stdout.trim();
+  const program = (await run(join(REPOSITORY, "scripts/tools/tool.sh"), [node])).stdout.trim();
   const units = (await readdir(join(cwd, "test/unit"))).filter((name) => name.endsWith(".test.mjs"));
   const files = paths.flatMap((path) => (path === "unit" ? units.map((name) => `unit/${name}`) : path));
   const args = ["--test", "--test-concurrency=1", "--test-timeout=600000", "--test-reporter=spec", ...files];

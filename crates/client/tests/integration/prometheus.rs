@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// This is not a `#[test]` of its own. The test in `clinic.rs` calls it, to avoid starting a second fleet and service.
 pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
-    let found = Command::new(root.join("scripts/prometheus.sh")).arg("prometheus").output().await?;
+    let found = Command::new(root.join("scripts/tools/prometheus.sh")).arg("prometheus").output().await?;
     ensure!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
 
     let agent = fleet.agents()[0].http()?;

@@ -17,7 +17,7 @@ pub fn root() -> PathBuf {
 
 /// Returns the folder that holds the test tools for `language`, which is `node` or `python`.
 pub async fn tools(language: &str) -> Result<PathBuf> {
-    let folder = run(Command::new(root().join("scripts/rest-tools.sh")).arg(language)).await?;
+    let folder = run(Command::new(root().join("scripts/tools/rest-tools.sh")).arg(language)).await?;
     Ok(folder.trim().into())
 }
 

@@ -32,7 +32,7 @@ pub fn with_stack(
     else {
         return Ok(());
     };
-    let prometheus = run(Command::new(repo("scripts/prometheus.sh")).arg("prometheus"))?;
+    let prometheus = run(Command::new(repo("scripts/tools/prometheus.sh")).arg("prometheus"))?;
     network.test(|network| {
         let mut stack = Containers::new(network, "admin");
         for (name, service) in config(&compose)?["services"].as_object().unwrap() {

@@ -136,7 +136,7 @@ fn the_regressions_script_reports_only_results_that_got_clearly_worse() -> Resul
         let paths = ["before", "after"].map(|name| dir.path().join(name));
         fs::write(&paths[0], before.to_string())?;
         fs::write(&paths[1], after.to_string())?;
-        let table = run(Command::new(repo("scripts/regressions.sh")).arg(kind).args(paths))?;
+        let table = run(Command::new(repo("scripts/testing/regressions.sh")).arg(kind).args(paths))?;
         Ok::<_, anyhow::Error>(table.lines().skip(4).collect::<Vec<_>>().join("\n"))
     };
     let covered = |lines: f64, branches: f64| json!({"data": [{"totals": {"lines": {"percent": lines}, "branches": {"percent": branches}}}]});

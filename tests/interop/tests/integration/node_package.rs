@@ -9,7 +9,7 @@ pub(super) fn run(suite: &str) -> Result<()> {
     let programs = reeve_local::program("reeve")?.with_file_name("");
     // `reeve dev` starts Reeve's other binaries, so they must be built too.
     reeve_local::Binaries::find()?;
-    let status = Command::new(root().join("scripts/node.sh"))
+    let status = Command::new(root().join("scripts/clients/node.sh"))
         .args(["test", suite])
         .env("REEVE_BIN_DIR", programs)
         .status()?;

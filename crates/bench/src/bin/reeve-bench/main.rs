@@ -38,7 +38,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Prints the ratios, draws plots and profiles the nodes.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "A full run writes summary.json, summary.md, rounds.json, the plots and the CPU profile (stacks-*.txt, profile.md) to the summary's folder. With --part, the results go to the subfolder part-PART instead. The exception is --part profile, which writes directly to the summary's folder.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
+    after_help = "A full run writes summary.json, summary.md, rounds.json, the plots and the CPU profile (stacks-*.txt, profile.md) to the summary's folder. With --part, the results go to the subfolder part-PART instead. The exception is --part profile, which writes directly to the summary's folder.\n\nExamples:\n  scripts/bench/bench.sh --part rounds --rounds 8\n  scripts/bench/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
 )]
 pub struct Args {
     /// Run a smoke test with short rounds and few leader kills.

@@ -1,6 +1,6 @@
 //! Runs every load briefly against an instrumented registry, for profile-guided optimization.
 //!
-//! `scripts/release-pgo.sh` runs this mode. The mode measures nothing and does not need etcd.
+//! `scripts/release/release-pgo.sh` runs this mode. The mode measures nothing and does not need etcd.
 
 use std::path::Path;
 

@@ -19,7 +19,7 @@ const OLD_VERSION: u64 = 12;
 
 #[test]
 fn a_rolling_upgrade_from_the_last_release_causes_no_failed_call_and_no_lost_write() -> Result<()> {
-    let Some(old) = from_script(&mut Command::new(repo("scripts/last-release.sh")))? else {
+    let Some(old) = from_script(&mut Command::new(repo("scripts/release/last-release.sh")))? else {
         return Ok(());
     };
     let dir = tempfile::Builder::new().prefix("reeve-upgrade-").tempdir()?;
@@ -77,7 +77,7 @@ fn a_rolling_upgrade_from_the_last_release_causes_no_failed_call_and_no_lost_wri
 
 #[test]
 fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working() -> Result<()> {
-    let Some(old) = from_script(&mut Command::new(repo("scripts/last-release.sh")))? else {
+    let Some(old) = from_script(&mut Command::new(repo("scripts/release/last-release.sh")))? else {
         return Ok(());
     };
     let dir = tempfile::Builder::new().prefix("reeve-ca-").tempdir()?;

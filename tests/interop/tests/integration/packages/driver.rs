@@ -34,7 +34,7 @@ use super::{TIMEOUT, rust_driver};
 
 /// The drivers that run as child processes. Each has a language, and a command relative to the repository's root.
 pub(super) const DRIVERS: &[(&str, &[&str])] =
-    &[("node", &["scripts/node.sh", "driver"]), ("python", &["scripts/python.sh", "driver"])];
+    &[("node", &["scripts/clients/node.sh", "driver"]), ("python", &["scripts/clients/python.sh", "driver"])];
 
 pub(super) const PROBE: &str = "SELECT current_database()::text AS database, session_user::text AS role, \
                                 inet_server_port() AS port, pg_is_in_recovery() AS standby";

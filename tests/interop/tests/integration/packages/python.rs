@@ -13,7 +13,7 @@ pub(super) fn unittest(module: &str) -> Result<()> {
 pub(super) fn unittest_with_django(module: &str, version: &str) -> Result<()> {
     let reeve = reeve_local::program("reeve")?;
     let folder = reeve.parent().context("no folder")?.display();
-    let output = Command::new(root().join("scripts/python.sh"))
+    let output = Command::new(root().join("scripts/clients/python.sh"))
         .args(["test", module])
         .env("DJANGO", version)
         .env("PATH", format!("{folder}:{}", std::env::var("PATH")?))

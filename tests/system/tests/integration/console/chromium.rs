@@ -13,7 +13,7 @@ use tokio::process::Command;
 /// that `answer` returns is written to the script's stdin as one line.
 pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let installed = Command::new(root.join("scripts/browser.sh")).output().await?;
+    let installed = Command::new(root.join("scripts/tools/browser.sh")).output().await?;
     ensure!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     let libraries = String::from_utf8(installed.stdout)?;
 

@@ -47,7 +47,7 @@ const PSYCOPG: &str = "import sys, psycopg\n\
 
 /// Returns the path of a Python interpreter that has psycopg installed.
 fn python() -> Result<PathBuf> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/interop.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tools/interop.sh");
     let ran = Command::new(script).stdin(Stdio::null()).output()?;
     ensure!(ran.status.success(), "{}", text(&ran));
     Ok(Path::new(String::from_utf8(ran.stdout)?.trim()).join("python/bin/python"))

@@ -224,7 +224,7 @@ fn domain(slug: &str) -> String {
 /// Installs packages from conda-forge into an environment, and returns the environment's `bin` folder. Returns `None`
 /// if the packages cannot be installed on this machine.
 pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/conda_package.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tools/conda_package.sh");
     let found = std::process::Command::new(script).args(name_and_packages).output()?;
     ensure!(matches!(found.status.code(), Some(0 | 3)), "{found:?}");
     Ok(found.status.success().then_some(String::from_utf8(found.stdout)?.trim().to_owned()))
@@ -232,7 +232,7 @@ pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
 
 /// Returns the folder with the Python and Node libraries that `tests/interop` pins, and installs them on first use.
 pub fn interop_libraries() -> Result<String> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/interop.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tools/interop.sh");
     let ran = std::process::Command::new(script).stdin(std::process::Stdio::null()).output()?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     Ok(String::from_utf8(ran.stdout)?.trim().to_owned())

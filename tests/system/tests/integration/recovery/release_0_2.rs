@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::recovery::last_release::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, Release, ReleaseData, TIMEOUT};
 
-/// An HTTP server that receives events. It must listen on the address that `scripts/record-release.sh` configured when
+/// An HTTP server that receives events. It must listen on the address that `scripts/release/record-release.sh` configured when
 /// it recorded the release's test data.
 #[derive(Clone, Default)]
 pub(super) struct Sink(Arc<Mutex<Vec<String>>>);

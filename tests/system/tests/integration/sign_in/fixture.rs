@@ -24,7 +24,7 @@ pub struct Provider {
 
 impl Provider {
     pub async fn start() -> Result<Provider> {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/oidc-provider.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/oidc-provider.sh");
         let installed = Command::new(script).output().await?;
         ensure!(installed.status.success(), "{installed:?}");
         let folder = String::from_utf8(installed.stdout)?;

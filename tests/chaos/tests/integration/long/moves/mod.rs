@@ -97,7 +97,7 @@ async fn writes_resume_on_the_source_while_the_target_stays_down() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_moves_from_postgres_15_to_18_with_faults() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {
         let why = "install postgresql-15, and postgresql-18 or micromamba";

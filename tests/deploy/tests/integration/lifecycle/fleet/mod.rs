@@ -95,7 +95,7 @@ impl<'a> Fleet<'a> {
 
     /// Adds a group with PostgreSQL 18, or else with the fleet's version. Returns whether it archives WAL.
     pub fn add_newest_group(&mut self, name: &str) -> Result<bool> {
-        let newest = from_script(&mut Command::new(repo("scripts/postgres.sh")))?;
+        let newest = from_script(&mut Command::new(repo("scripts/tools/postgres.sh")))?;
         self.add_group(name, "timezone=America/Anchorage", newest.as_deref())
     }
 

@@ -41,7 +41,7 @@ pub(super) fn with_packages(
     }
     network.test(|network| {
         let programs = reeve_local::program("reeve")?.with_file_name("");
-        let mut package = Command::new(repo("scripts/package.sh"));
+        let mut package = Command::new(repo("scripts/release/package.sh"));
         run(package.arg("--programs").arg(programs).arg("--out").arg(network.dir().join("packages")))?;
         test(network, &|number: usize| boot(network, number, &cgroup.0))
     })

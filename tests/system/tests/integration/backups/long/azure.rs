@@ -90,7 +90,7 @@ async fn azure_keeps_backups_wal_and_audit_records() -> Result<()> {
 /// Starts Azurite on loopback with the empty container `backups`, and returns the flags that reach it. Returns `None`
 /// if Azurite cannot be installed.
 async fn start_azurite(dir: &Path) -> Result<Option<(Child, String)>> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tool.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/tool.sh");
     let tool = Command::new(script).arg("azurite-blob").output().await?;
     let errors = String::from_utf8_lossy(&tool.stderr);
     if tool.status.code() == Some(3) {

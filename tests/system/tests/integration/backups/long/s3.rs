@@ -112,7 +112,7 @@ impl Drop for SeaweedFs {
 
 /// Starts SeaweedFS on loopback with an empty bucket. Returns `None` if it cannot be installed.
 async fn start_seaweedfs(dir: &Path) -> Result<Option<(SeaweedFs, String)>> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tool.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/tool.sh");
     let tool = Command::new(script).arg("weed").output().await?;
     let errors = String::from_utf8_lossy(&tool.stderr);
     if tool.status.code() == Some(3) {

@@ -32,7 +32,7 @@ async fn an_upgrade_between_groups_of_one_version_runs_a_trial_and_moves_the_ten
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_15_to_18_and_back() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let found = Command::new(script).output()?;
     let oldest = "/usr/lib/postgresql/15/bin";
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {

@@ -306,7 +306,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_frozen
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_adapts_when_its_server_is_upgraded_from_15_to_18() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {
         let why = "install postgresql-15, and postgresql-18 or micromamba";

@@ -16,7 +16,7 @@ const WITHOUT_ADMIN_OPTION: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_are_still_managed_after_pg_upgrade_from_15() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {
         return Ok(reeve_support::skip("install postgresql-15, and postgresql-18 or micromamba")?);

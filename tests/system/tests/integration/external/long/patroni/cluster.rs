@@ -42,7 +42,7 @@ struct Member {
 
 impl Patroni {
     pub async fn start() -> Result<Patroni> {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/patroni.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/patroni.sh");
         let program = Path::new(&run(&mut Command::new(script))?).join("patroni");
         let ports = free_ports(3 * MEMBERS + 2)?;
         let members = ports.as_chunks::<3>().0.iter().enumerate().map(|(index, ports)| Member {

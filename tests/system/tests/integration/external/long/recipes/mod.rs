@@ -24,7 +24,7 @@ const SEVERAL_ROUNDS: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_recipe_serves_a_tenant_through_a_rollout_a_rotation_and_a_restore() -> Result<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let found = Command::new(script).output()?;
     if found.status.code() == Some(3) {
         return Ok(reeve_support::skip("install postgresql-18 or micromamba")?);

@@ -117,7 +117,7 @@ async fn a_forced_failover_discards_the_synced_slots_and_causes_a_gap() -> Resul
 
 /// Returns `None`, and reports the test as skipped, if PostgreSQL 18 is not available.
 fn on_postgres_18() -> Result<Option<Builder>> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/tools/postgres.sh");
     let found = Command::new(script).output()?;
     if found.status.code() == Some(3) {
         reeve_support::skip("install postgresql-18 or micromamba")?;

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a command, and prints the CPU seconds that the Rust compiler spent on each crate.
 
-    CARGO_TARGET_DIR=$(mktemp -d) scripts/build_times.py make build
+    CARGO_TARGET_DIR=$(mktemp -d) scripts/bench/build_times.py make build
 
 An empty build folder measures a cold build. The script is also the compiler's wrapper, which causes no rebuild.
 """

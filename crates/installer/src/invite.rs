@@ -294,10 +294,7 @@ impl NewAgent {
 
 /// Whether a new node needs the root.key that the cluster was created with.
 async fn needs_first_file(caller: &dyn Caller) -> Result<bool, Failure> {
-    match caller.api()?.keys().list_keys(caller.ask(v1::ListKeysRequest {})).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
-        response => Ok(response?.into_inner().first_file),
-    }
+    Ok(caller.api()?.keys().list_keys(caller.ask(v1::ListKeysRequest {})).await?.into_inner().first_file)
 }
 
 async fn existing(group: &str, caller: &dyn Caller) -> Result<Option<v1::Group>, Failure> {

@@ -276,8 +276,6 @@ impl PeerClient {
         let mut client = self.client();
         match time::timeout(OFFSET_MAX, client.snapshot_offset(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().offset),
-            // An older release cannot resume, and always starts at 0.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(0),
             Ok(Err(status)) => Err(status.message().to_owned()),
             Err(_) => Err("the peer did not report how much of the snapshot it has".to_owned()),
         }

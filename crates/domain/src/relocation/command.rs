@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::online::{plan, switch};
 use super::{evacuation, move_back, move_tenant};
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -70,21 +70,17 @@ impl Command {
                 let effect = Effect::Relocates("tenant.move", order.to.as_ref());
                 Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.operation.to_string())
             }
             Command::PlanMove(order) =>
                 Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .checked_as("tenant.plan_move")
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
                 Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_4, order.compare_only)
                     .detail(move || if order.compare_only { "compare only" } else if order.force { "forced" } else { "" }.to_owned()),
             Command::SetMoveHold(order) => {
                 let name = if order.hold { "move.hold" } else { "move.end_hold" };
@@ -106,8 +102,6 @@ impl Command {
                 };
                 Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
                     .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
-                    .since_if(RELEASE_0_4, order.options.is_some_and(|options| options.needs_release_0_4()))
                     .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
                     .detail(move || order.group.to_string())
             }

@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 
 use reeve_domain::access::role::Action;
+use reeve_domain::monitoring::alert::{Declaration, Related};
 use reeve_proto::paging;
 use reeve_proto::v1;
 use reeve_proto::v1::alert::Severity;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
 use tonic::Status;
 
+use super::runbooks;
 use super::tenant::Tab;
 use crate::console::form::{self, Field};
 use crate::console::format::{path, with_query};
@@ -109,7 +111,8 @@ async fn section(visit: &Visit, request: v1::ListAlertsRequest, filter: (&str, &
 
 pub(super) fn rows(visit: &Visit, alerts: &[v1::Alert]) -> Markup {
     let row = |alert: &v1::Alert| {
-        let runbook = path(&["runbooks", &alert.kind]);
+        let runbook =
+            Declaration::find(&alert.kind).map_or_else(|| "/runbooks".to_owned(), runbooks::section_href);
         [
             state(visit, alert),
             message(&alert.message),
@@ -144,23 +147,22 @@ fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
 
 /// Renders links to the pages that show the alert's cause.
 fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
+    let related = Declaration::find(&alert.kind).and_then(|declared| declared.kind?.rule().related);
     let mut links = Vec::new();
     let named = alert.tenants.iter().filter(|tenant| !tenant.slug.is_empty());
     for tenant in named.take(TENANT_LINKS_MAX) {
         // Link by id, because a deleted tenant's slug may belong to another tenant by now.
-        let is_about_sessions =
-            matches!(alert.kind.as_str(), "LongLockWait" | "LongTransaction" | "ConnectionsNearLimit");
-        let tab = if is_about_sessions { Tab::Sessions } else { Tab::Overview };
+        let tab = if related == Some(Related::Sessions) { Tab::Sessions } else { Tab::Overview };
         links.push(link(tab.href(&tenant.id), &tenant.slug));
     }
     if !alert.group.is_empty() && visit.may(Action::ReadGroup) {
         links.push(link(path(&["groups", &alert.group]), visit.fill("Group {}", &[&alert.group])));
     }
-    links.push(match alert.kind.as_str() {
-        "RolloutStuck" => link("/rollouts", visit.t("Rollouts")),
-        "WebhookFailing" => link("/webhooks", visit.t("Webhooks")),
-        "StreamDown" | "StreamLagging" => link("/streams", visit.t("Change streams")),
-        _ => nothing(),
+    links.push(match related {
+        Some(Related::Rollouts) => link("/rollouts", visit.t("Rollouts")),
+        Some(Related::Webhooks) => link("/webhooks", visit.t("Webhooks")),
+        Some(Related::Streams) => link("/streams", visit.t("Change streams")),
+        Some(Related::Sessions) | None => nothing(),
     });
     lines(links)
 }
@@ -203,11 +205,12 @@ mod tests {
             rows(&Visit::with_role(role, ""), std::slice::from_ref(alert)).to_string()
         };
         let html = shown(Role::Operator, &open);
+        let runbook = runbooks::section_href(Declaration::find("LongTransaction").unwrap());
         for href in [
             "/tenants/t_1?tab=sessions",
             "/tenants/t_2?tab=sessions",
             "/groups/vn-1",
-            "/runbooks/LongTransaction",
+            runbook.as_str(),
             "/alerts/a_1/acknowledge",
         ] {
             assert!(html.contains(&format!("href=\"{href}\"")), "{href}: {html}");

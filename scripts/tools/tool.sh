@@ -1,0 +1,88 @@
+#!/usr/bin/env bash
+# Prints the path of a tool that packaging or the deployment tests need, and installs it in ~/.cache/reeve on first use.
+#   scripts/tools/tool.sh cargo-deb|cargo-mutants                     built from crates.io
+#   scripts/tools/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
+#   scripts/tools/tool.sh cargo-deny                                  the same, or else built from crates.io
+#   scripts/tools/tool.sh vault|moto_server                           the same, for the tests of key providers
+#   scripts/tools/tool.sh node                                        the same, for Node 26 or later; Debian 12 has 18
+#   scripts/tools/tool.sh python3.13                                  the same, for Django 6; Debian 12 has Python 3.11
+#   scripts/tools/tool.sh node-20|node-22|node-24                     older versions that @reeve/client supports, from conda-forge
+#   scripts/tools/tool.sh azurite-blob                                Microsoft's emulator of Azure Blob Storage, from npm
+# Exit 3: it is not available.
+set -euo pipefail
+
+tool=${1:?usage: tool.sh NAME}
+cache=$HOME/.cache/reeve
+
+unavailable() {
+    echo "tool: $tool is missing or too old, and $1" >&2
+    exit 3
+}
+
+from_crates() {
+    local path=$cache/bin/$tool
+    if ! grep -qs "^\"$tool $1 " "$cache/.crates.toml" || [ ! -x "$path" ]; then
+        echo "tool: building $tool $1; this takes a few minutes, once" >&2
+        env -u CARGO_TARGET_DIR cargo install --locked --force --quiet --root "$cache" --version "=$1" "$tool" >&2 ||
+            unavailable "cargo could not build it"
+    fi
+    echo "$path"
+}
+
+is_new_enough() {
+    # pyenv puts a name on PATH also for a version that it refuses to run.
+    [ "$tool" != python3.13 ] || "$tool" --version >/dev/null 2>&1 || return 1
+    [ "$tool" != node ] || printf '%s\n' v26 "$(node --version 2>/dev/null)" | sort --version-sort --check=quiet
+}
+
+from_conda() {
+    local prefix=$cache/tools/${1/=/-}
+    is_new_enough && command -v "$tool" && return
+    mkdir -p "$cache/tools"
+    # Tests ask at the same time.
+    exec 9>"$prefix.lock"
+    flock 9
+    if [ ! -e "$prefix/.installed" ]; then
+        command -v micromamba >/dev/null || unavailable "micromamba is missing; put either on PATH"
+        rm -rf "$prefix"
+        (umask 022 && micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$1") >&2 ||
+            unavailable "micromamba could not install it"
+        touch "$prefix/.installed"
+    fi
+    echo "$prefix/bin/${tool%-[0-9][0-9]}"
+}
+
+# Installs the npm package $1, and prints the path of a script that runs the tool with a recent Node.
+from_npm() {
+    local prefix=$cache/tools/${1/@/-} node
+    node=$("$0" node)
+    mkdir -p "$prefix"
+    exec 9>"$prefix.lock"
+    flock 9
+    if [ ! -x "$prefix/$tool" ]; then
+        PATH=${node%/*}:$PATH npm install --prefix "$prefix" --ignore-scripts --no-audit --no-fund --loglevel error "$1" >&2 ||
+            unavailable "npm could not install it"
+        printf '#!/usr/bin/env bash\nexec %q %q "$@"\n' "$node" "$prefix/node_modules/.bin/$tool" >"$prefix/$tool"
+        chmod +x "$prefix/$tool"
+    fi
+    echo "$prefix/$tool"
+}
+
+case $tool in
+cargo-deb) from_crates 3.8.0 ;;
+cargo-mutants) from_crates 27.1.0 ;;
+cargo-deny) if command -v micromamba >/dev/null; then from_conda cargo-deny=0.19.0; else from_crates 0.19.0; fi ;;
+actionlint) from_conda actionlint=1.7.12 ;;
+docker-compose) from_conda docker-compose=5.5.1 ;;
+kustomize) from_conda kustomize=5.8.1 ;;
+weed) from_conda seaweedfs=4.18 ;;
+node) from_conda nodejs=26.10.0 ;;
+python3.13) from_conda python=3.13 ;;
+node-20) from_conda nodejs=20.20.2 ;;
+node-22) from_conda nodejs=22.22.3 ;;
+node-24) from_conda nodejs=24.16.0 ;;
+vault) from_conda vault=2.0.1 ;;
+moto_server) from_conda moto=5.1.22 ;;
+azurite-blob) from_npm azurite@3.38.0 ;;
+*) echo "tool: unknown tool $tool" >&2 && exit 2 ;;
+esac

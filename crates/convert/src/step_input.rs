@@ -358,7 +358,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
         }
     }
     Some(Input::TakeBackup(v1::TakeBackup {
-        hash_rows: ![&task.from, &task.to].iter().all(|group| differences::is_supported(state, group)),
+        hash_rows: false,
         slot: match *take == task.take {
             true => String::new(),
             false => slot_name(&operation.id),

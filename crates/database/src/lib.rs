@@ -29,6 +29,7 @@ pub mod progress;
 pub mod provision;
 mod publications;
 pub mod redact;
+mod release_0_2;
 pub mod roles;
 pub mod schema;
 pub mod scram;

@@ -4,7 +4,7 @@ use reeve_cli_core::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 const FORMAT: u64 = 1;
-/// The format of an external agent's invitation. Release 0.2 cannot set up such an agent, and refuses this format.
+/// The format of an external agent's invitation.
 const FORMAT_EXTERNAL: u64 = 2;
 
 /// An invitation holds secrets, so it does not implement `Debug`.
@@ -14,7 +14,7 @@ pub struct Invitation {
     reeve_invitation: u64,
     /// The configuration of the node or agent. It has no paths, because the host chooses its own paths.
     pub settings: toml::Table,
-    /// Settings that an agent of release 0.3 would refuse. That release ignores this field.
+    /// More settings, which are merged into `settings`.
     #[serde(default, skip_serializing_if = "toml::Table::is_empty")]
     pub optional_settings: toml::Table,
     pub role: Role,

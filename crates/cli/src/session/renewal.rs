@@ -13,10 +13,6 @@ use crate::output::time;
 /// The timeout of a renewal. It can be short: the command has already printed its result, and if the renewal times
 /// out, the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Older releases issued certificates with this short lifetime to people. Such a certificate is due for renewal as
-/// soon as its age reaches `OLD_RENEWS_AFTER`.
-const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
-const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
 
 /// Renews the certificate if renewal is due. On failure, returns a warning to show to the user.
@@ -24,7 +20,7 @@ pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &Identity
     let expires = credentials.not_after();
     // Registry nodes and agents use other RPCs to renew their certificates.
     let is_renewable = matches!(credentials.spiffe().kind(), Kind::Person(_) | Kind::Service(_));
-    if !is_renewable || !is_due(credentials.issued(), expires, SystemTime::now()) {
+    if !is_renewable || SystemTime::now() < credentials.issued() + CLI_RENEWS_AFTER {
         return Ok(());
     }
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
@@ -67,11 +63,4 @@ async fn is_outdated(api: &Api, credentials: &Credentials, timeout: Duration) ->
     });
     request.set_timeout(timeout);
     Ok(api.ca().check_certificate(request).await?.into_inner().renew)
-}
-
-fn is_due(issued: SystemTime, expires: SystemTime, now: SystemTime) -> bool {
-    match expires == issued + OLD_LIFETIME {
-        true => now >= issued + OLD_RENEWS_AFTER,
-        false => now >= issued + CLI_RENEWS_AFTER,
-    }
 }

@@ -43,10 +43,7 @@ impl AppendResponse {
 pub(crate) struct VoteMessage {
     pub(crate) vote: Vote,
     pub(crate) last_log_id: Option<LogId>,
-    /// Whether the election is part of a leadership transfer.
-    ///
-    /// This flag exists for releases up to 0.3, which do not read `leadership_transfer_from`. Without the flag, they
-    /// would refuse to vote until the old leader's lease expires.
+    /// Whether the election is part of a leadership transfer. It is part of the released format, and is not read.
     #[serde(default)]
     pub(crate) leadership_transfer: bool,
     /// The vote of the leader that ordered the transfer.
@@ -65,16 +62,11 @@ impl VoteMessage {
     }
 
     /// Converts the message to openraft's type.
-    ///
-    /// During a leadership transfer, a request from an older release does not name the leader that ordered the
-    /// transfer. This node then assumes that the order came from the leader in `own_vote`. Older releases make the
-    /// same assumption.
-    pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
-        let assumed = own_vote.filter(|_| self.leadership_transfer);
+    pub(crate) fn into_request(self) -> VoteRequest<C> {
         VoteRequest {
             vote: self.vote,
             last_log_id: self.last_log_id,
-            leadership_transfer_from: self.leadership_transfer_from.or(assumed),
+            leadership_transfer_from: self.leadership_transfer_from,
         }
     }
 }
@@ -84,8 +76,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_transfer_is_recognized_between_releases() {
-        let (own, other) = (Vote::new_committed(3, 1), Vote::new_committed(2, 3));
+    fn a_request_names_the_leader_that_ordered_a_transfer() {
+        let own = Vote::new_committed(3, 1);
         let sent = |from| {
             VoteMessage::of(VoteRequest {
                 vote: Vote::new(4, 2),
@@ -94,11 +86,8 @@ mod tests {
             })
         };
         assert!(sent(Some(own)).leadership_transfer && !sent(None).leadership_transfer);
-        let of_older_node = VoteMessage { leadership_transfer: true, ..sent(None) };
-        for (message, from) in
-            [(of_older_node, Some(own)), (sent(Some(other)), Some(other)), (sent(None), None)]
-        {
-            assert_eq!(message.into_request(Some(own)).leadership_transfer_from, from);
+        for from in [Some(own), None] {
+            assert_eq!(sent(from).into_request().leadership_transfer_from, from);
         }
     }
 }

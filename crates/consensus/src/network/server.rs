@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use reeve_codec::proposal;
 use reeve_domain::NodeId;
 use reeve_pki::{Kind, Peer};
@@ -79,11 +79,6 @@ impl PeerServer {
             true => Err(Status::resource_exhausted("the disk of this node is full")),
             false => Ok(request),
         }
-    }
-
-    async fn vote_request(&self, body: &[u8]) -> Result<VoteRequest<C>, Status> {
-        let message: VoteMessage = unpack(body)?;
-        Ok(message.into_request(self.consensus.vote().await))
     }
 
     /// Identifies a snapshot transfer. A transfer from an old leader is refused, because it could interrupt a newer
@@ -201,7 +196,7 @@ impl PeerService for PeerServer {
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let caller_held = self.held_by(request.get_ref().envelope.as_ref());
-        let request = self.vote_request(&body).await?;
+        let request = unpack::<VoteMessage>(&body)?.into_request();
         let answer = self.consensus.raft().vote(request).await.map_err(fatal)?;
         let body = pack(&answer)?;
         Ok(Response::new(wire::VoteResponse { body, caller_held }))
@@ -216,7 +211,7 @@ impl PeerService for PeerServer {
         let answer = self
             .consensus
             .raft()
-            .pre_vote(unpack::<VoteMessage>(&body)?.into_request(None))
+            .pre_vote(unpack::<VoteMessage>(&body)?.into_request())
             .await
             .map_err(fatal)?;
         let body = pack(&answer)?;

@@ -12,13 +12,14 @@ use serde_json::json;
 use super::Stop;
 use super::connection::{Connection, Received, row_too_large};
 use super::envelope::{Batch, Change, Commit, EventId, Origin, RowWriter};
-use super::objects::{SCHEMA_CHANGES, SCHEMA_CHANGES_0_2};
+use super::objects::SCHEMA_CHANGES;
 use super::outdated::{Edit, Outdated};
 use super::pgoutput::{self, Malformed, Message, Relation, Tuple};
 use super::polling::{Journal, Verdict};
 use super::selection::Selection;
 use super::table::{Column, Name, SchemaChange, Table};
 use crate::agent_schema;
+use crate::release_0_2::OLD_SCHEMA_CHANGES;
 
 /// The catalog as it was when the session began. The changes that are being decoded may be older than this catalog.
 #[derive(Default)]
@@ -446,7 +447,7 @@ impl<'a> Changes<'a> {
         match (relation.schema.as_str(), relation.name.as_str()) {
             _ if self.is_resend && known.is_none() => return Ok(Target::Ignored),
             (agent_schema::NAME, SCHEMA_CHANGES) => return Ok(Target::SchemaChanges { is_of_0_2: false }),
-            ("", SCHEMA_CHANGES_0_2) => return Ok(Target::SchemaChanges { is_of_0_2: true }),
+            ("", OLD_SCHEMA_CHANGES) => return Ok(Target::SchemaChanges { is_of_0_2: true }),
             ("" | "_reeve" | agent_schema::NAME | "information_schema", _) => return Ok(Target::Ignored),
             _ => {}
         }

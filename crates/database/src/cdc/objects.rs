@@ -10,6 +10,7 @@ use super::selection::Selection;
 use super::table::{self, TABLES, Table};
 use crate::agent_schema;
 use crate::error::Error;
+use crate::release_0_2::{KEEP_OLD_KEYS, NOTE_OLD_KEYS, UNINSTALL_OLD_STREAMS};
 use crate::server::Server;
 
 /// The first publication covers the inserts and truncates of all tables. The second covers updates and deletes, but
@@ -18,15 +19,11 @@ use crate::server::Server;
 pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
 pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
-/// The name of [`SCHEMA_CHANGES`] in release 0.2, which kept the table in `pg_catalog`. A lagging stream can still
-/// find rows of that old table in the WAL.
-pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
 
 /// The prefix of the streams' objects in the agent's schema.
 const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
 const FUNCTIONS: &str = include_str!("functions.sql");
-const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
 
 /// Creates both publications, and makes `ctl_owner` the owner of the second. The owner matters because [`DATABASES`]
 /// looks for the publication in `pg_shdepend`, and that catalog does not list objects owned by the bootstrap
@@ -35,16 +32,6 @@ const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// For each table, saves the key that release 0.2 announced to the sinks. Some of these keys are wrong, because that
-/// release also accepted deferrable keys.
-///
-/// After the upgrade, `KEEP_KEYS_0_2` writes the saved keys into the recorded table descriptions. Wrong keys are kept
-/// on purpose. The stream later sees that a recorded key is not the table's real key, and sends the correction to the
-/// sinks as an ordinary key change.
-const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
-    SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
-const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
-    FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
 
 /// Begins a transaction and takes a lock, because two streams of a tenant may start at once. The lock is on
 /// `pg_event_trigger`. Tenants cannot lock that catalog, so they cannot block the transaction.
@@ -147,7 +134,7 @@ async fn create(session: &mut PgConnection) -> Result<(), Error> {
     let create = agent_schema::create(PREFIX, &objects);
     let script = match begin(session).await? {
         (true, _) => String::new(),
-        (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
+        (_, true) => format!("{NOTE_OLD_KEYS}; {UNINSTALL_OLD_STREAMS}; {create}; {KEEP_OLD_KEYS};"),
         _ => format!("{CREATE_PUBLICATIONS}; {create};"),
     };
     // This commit need not wait for the disk. The WAL is flushed when a slot is created, or at the next commit.
@@ -197,7 +184,7 @@ pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> 
     }
     let remove = match begin(&mut session).await? {
         (true, _) => format!("{LOCK_OUT_MIGRATIONS}; {};", agent_schema::remove(PREFIX)),
-        (_, true) => format!("{UNINSTALL_0_2};"),
+        (_, true) => format!("{UNINSTALL_OLD_STREAMS};"),
         _ => return Ok(()),
     };
     let script = format!("{remove} DROP PUBLICATION {}; COMMIT", PUBLICATIONS.join(", "));

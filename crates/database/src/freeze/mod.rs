@@ -9,6 +9,7 @@ use sqlx::PgConnection;
 
 use crate::agent_schema;
 use crate::error::Error;
+use crate::release_0_2::{HAS_OLD_FREEZE, KEEP_OLD_FREEZE_LIST, REMOVE_OLD_FREEZE};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
@@ -20,7 +21,6 @@ pub const FROZEN: &str = "reeve: read-only for a move";
 const PREFIX: &str = "freeze_";
 const INSTALL: &str = include_str!("install.sql");
 const RECORD: &str = include_str!("record.sql");
-const REMOVE_0_2: &str = include_str!("remove_0_2.sql");
 
 /// Blocks sequence changes. The move delays this statement until just before the switchover, because it has a side
 /// effect. In a `READ WRITE` transaction, an `INSERT` into a table with a serial column then fails with a permission
@@ -33,16 +33,6 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
     END IF;
 END $reeve$";
 
-const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// Carries the list of relations over from a freeze that release 0.2 installed.
-///
-/// Release 0.2 stored that list in a comment on a function. A relation that is missing from the list was created
-/// during the freeze. This statement deletes such relations from `freeze_recorded`, so that [`CHANGES`] reports them.
-///
-/// The recorded sequence values are kept. They still match the move's dump, because release 0.2 blocked sequence
-/// changes.
-const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
-    AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \
         ELSE 'sequence %s changed' END, id::regclass) \
     FROM (SELECT * FROM _reeve_agent.freeze_state() EXCEPT TABLE _reeve_agent.freeze_recorded) AS changed \
@@ -67,19 +57,19 @@ pub fn refuse_writes() -> Statement {
 /// Removes any freeze that this or an earlier release has installed. Release 0.2 also changed the rows of `nextval`
 /// and `setval` in `pg_proc`. The caller must restore those rows in the same transaction.
 pub fn remove() -> Statement {
-    format!("{}; {ALLOW_SEQUENCES}; {REMOVE_0_2}", agent_schema::remove(PREFIX))
+    format!("{}; {ALLOW_SEQUENCES}; {REMOVE_OLD_FREEZE}", agent_schema::remove(PREFIX))
 }
 
 /// Whether release 0.2 froze the session's database.
 pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
-    Ok(sqlx::query_scalar(IS_OF_0_2).fetch_one(session).await?)
+    Ok(sqlx::query_scalar(HAS_OLD_FREEZE).fetch_one(session).await?)
 }
 
 /// Replaces a freeze that release 0.2 installed, and keeps the old freeze's list of relations. The caller must also
 /// restore the rows of `pg_proc`, as described at [`remove`].
 pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
     let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
-    Ok(format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"))
+    Ok(format!("{remove}; {ddl}; {writes}; {KEEP_OLD_FREEZE_LIST}; {REMOVE_OLD_FREEZE}"))
 }
 
 /// Describes the first few changes since the freeze.

@@ -8,6 +8,7 @@ use tracing::debug;
 use crate::agent_schema;
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
+use crate::release_0_2::{CONVERT_OLD_QUOTA, REMOVE_OLD_QUOTA};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
@@ -19,8 +20,6 @@ const BLOCK: &str = include_str!("block_growth.sql");
 const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
     LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
     ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ";
-const CONVERT_0_2: &str = include_str!("convert_0_2.sql");
-const REMOVE_0_2: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_growth() CASCADE";
 
 /// A change that a tenant's limits require.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +79,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
                 // installed its triggers. If growth is blocked, release 0.2 blocked it. It is enough to drop that
                 // release's trigger function.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
-                    return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
+                    return server.in_one_transaction(database, &[REMOVE_OLD_QUOTA.to_owned()]).await;
                 }
                 other => other?,
             }
@@ -116,8 +115,11 @@ fn or_old_login(server: &Server, tenant: &TenantId) -> String {
 /// Drops the quota's triggers that remain after growth was allowed again, including those of release 0.2. Fails if a
 /// table is in use.
 pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let statements =
-        ["SET LOCAL lock_timeout = '50ms'".to_owned(), agent_schema::remove(PREFIX), REMOVE_0_2.to_owned()];
+    let statements = [
+        "SET LOCAL lock_timeout = '50ms'".to_owned(),
+        agent_schema::remove(PREFIX),
+        REMOVE_OLD_QUOTA.to_owned(),
+    ];
     server.in_one_transaction(&server.database(tenant), &statements).await
 }
 
@@ -130,7 +132,7 @@ pub async fn has_triggers(server: &Server, tenant: &TenantId) -> Result<bool, Er
 }
 
 fn define_function(script: &str) -> String {
-    agent_schema::create(PREFIX, &format!("{CONVERT_0_2}; {script}"))
+    agent_schema::create(PREFIX, &format!("{CONVERT_OLD_QUOTA}; {script}"))
 }
 
 #[cfg(test)]

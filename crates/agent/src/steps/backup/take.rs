@@ -42,7 +42,6 @@ struct Attempt<'a> {
     server: Server,
     is_standby: bool,
     is_point_in_time: bool,
-    hash_rows: bool,
     data_time_micros: i64,
     warnings: Vec<String>,
 }
@@ -65,7 +64,6 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
                 server: context.hosting.server().clone(),
                 is_standby: context.hosting.own().is_some_and(|host| host.mode() != Mode::Primary),
                 is_point_in_time: false,
-                hash_rows: order.hash_rows,
                 data_time_micros: order
                     .closed_time
                     .as_ref()
@@ -224,12 +222,9 @@ impl Attempt<'_> {
             written.await.map_err(Error::from)
         };
         let recording = async {
-            let (contents, mut tables) =
+            let (contents, tables) =
                 Box::pin(record::dump(&self.server, database, &mut snapshot, &mut out, progress)).await?;
             out.shutdown().await?;
-            if self.hash_rows {
-                tables = snapshot.tables(true, progress).await?;
-            }
             Ok((tables, contents))
         };
         let ((), (tables, contents)) = tokio::select! {

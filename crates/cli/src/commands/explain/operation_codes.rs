@@ -128,7 +128,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "SCHEMA_FOLDER",
-        "The agent has no usable migrations for the channel: the folder is missing or unreadable, a file \
+        "The agent has no usable migrations for the channel: the channel was not pushed, a file \
          cannot be run, or the requested version does not exist.",
         "Fix the file that the message names, or push the channel with `reeve schema push`. `reeve schema \
          ls` shows the channels.",

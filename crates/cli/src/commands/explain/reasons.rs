@@ -306,7 +306,8 @@ const REGISTRY: &[(R, &str)] = &[
     (
         R::ProgramVersionUnfit,
         "The joining node runs a release that is too old or too new to read this cluster's log. Install \
-         the release that the other nodes run.",
+         the release that the other nodes run. An agent older than 0.4 gets this reason too: upgrade it to 0.4 \
+         first.",
     ),
     (R::Internal, "Reeve has a bug, or a disk is failing. The node's log has the cause; please report it."),
 ];

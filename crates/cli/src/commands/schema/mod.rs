@@ -42,7 +42,7 @@ pub struct Schema {
 #[derive(Debug, Subcommand)]
 enum Verb {
     Push(Box<push::Push>),
-    /// List the schema channels, both in the registry and in folders on agents
+    /// List the schema channels
     #[command(after_help = "Examples:\n  reeve schema ls\n  reeve schema ls -o json")]
     Ls,
     Show(show::Show),

@@ -16,11 +16,6 @@ pub const DEFINITIONS_CAPABILITY: &str = "accept_definition_differences";
 /// The maximum number of differences that an operation records.
 pub const KEPT_MAX: usize = 50;
 
-/// Whether the agent of a group's primary has [`CAPABILITY`].
-pub fn is_supported(state: &State, group: &Name) -> bool {
-    has(state, group, CAPABILITY)
-}
-
 /// Refuses a group with an older agent, which would ignore the request to accept differences.
 pub(crate) fn check_supported(state: &State, group: &Name, accept: Accept) -> Result<(), Refusal> {
     if !accept.allows_definitions() {

@@ -7,7 +7,6 @@ use crate::backup::store::copy::LAG_MAX_MS;
 use crate::backup::verify::Load;
 use crate::backup::wal_archive::{self, Archive, STALE_MS, drill};
 use crate::backup::{DAY_MS, Failure, deleted, schedule, store};
-use crate::cluster::version;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
@@ -24,7 +23,7 @@ const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<Occurrence>)> {
     let mut found: BTreeMap<(Kind, &Name), Vec<Occurrence>> = BTreeMap::new();
     let regions = super::groups_in_use(state).map(|group| &group.region);
-    for region in regions.filter(|_| state.cluster.version >= version::RELEASE_0_1) {
+    for region in regions {
         if store::current(state, region).is_none() {
             let detail = format!("add one with `reeve backup store add URL --region {region}`");
             found.insert((Kind::BackupStoreMissing, region), vec![Occurrence { tenant: None, detail }]);

@@ -11,9 +11,6 @@ use crate::tenant::errors::{Cause, UNIQUE_VIOLATION};
 
 /// Adds this alert to an evaluation. If a group's primary has no current report, the group's alert is not resolved.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &FailingReports, now: Stamp) {
-    if state.cluster.version < Kind::ApplicationErrors.since() {
-        return;
-    }
     for group in super::groups_in_use(state) {
         let reported: BTreeSet<&TenantId> =
             reports.of_group(group, now).into_iter().flat_map(|report| report.tenants.keys()).collect();

@@ -1,6 +1,5 @@
 //! The alerts about long lock waits, about what holds vacuum back, and about the age of all databases of a server.
 
-use crate::cluster::version::RELEASE_0_4;
 use crate::group::Group;
 use crate::group::usage::Report;
 use crate::group::usage::holders::{DatabaseAge, HolderKind, Holders, VacuumHolder};
@@ -32,9 +31,6 @@ pub(super) fn of_member(
     member: &str,
     report: Option<&Report>,
 ) {
-    if state.cluster.version < RELEASE_0_4 {
-        return;
-    }
     let Some(holders) = report.and_then(|report| report.holders.as_ref()) else {
         for kind in [Kind::LongLockWait, Kind::VacuumBlocked, Kind::ReplicationSlotInactive] {
             evaluation.cannot_tell(kind, member);

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::access::principal;
 use crate::audit;
 use crate::audit::store::verification;
-use crate::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use crate::group::external::handover;
 use crate::group::liveness::AgentLiveness;
 use crate::group::replication::failover;
@@ -457,8 +456,6 @@ pub fn delta(
 ) -> Option<ReportAlerts> {
     memory.wrong_since.retain(|id, _| evaluation.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
-    let lists_tenants = state.cluster.version >= RELEASE_0_3;
-    let stores_first_tenant = state.cluster.version >= RELEASE_0_4;
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
     // One kind that is too new for the cluster would get the whole report refused.
     let is_allowed = |kind: Kind| kind.since() <= state.cluster.version;
@@ -467,9 +464,8 @@ pub fn delta(
         let is_news = match open(id) {
             None => now.millis_since(since) >= wrong.kind.rule().delay_ms,
             Some(known) => {
-                let has_other_tenants = (lists_tenants && known.tenants != wrong.tenants)
-                    || (stores_first_tenant
-                        && (&known.tenant, &known.details) != (&wrong.tenant, &wrong.details));
+                let has_other_tenants = known.tenants != wrong.tenants
+                    || (&known.tenant, &known.details) != (&wrong.tenant, &wrong.details);
                 (known.detail != clip(&wrong.detail, alert::DETAIL_BYTES_MAX) || has_other_tenants)
                     && memory.may_retell(id, now)
             }
@@ -514,17 +510,8 @@ pub fn delta(
     }
     let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
     memory.last_reported.retain(|id, _| is_reported(id));
-    let mut order =
+    let order =
         ReportAlerts { raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(), resolved };
-    if !lists_tenants {
-        order.raised.iter_mut().for_each(|raised| raised.tenants.clear());
-    }
-    if !stores_first_tenant {
-        for raised in &mut order.raised {
-            raised.tenant = None;
-            raised.details.clear();
-        }
-    }
     (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
 }
 

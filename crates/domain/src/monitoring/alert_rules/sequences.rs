@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::AlertEvaluation;
-use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::monitoring::alert::{Kind, Occurrence};
@@ -18,9 +17,6 @@ pub(super) fn evaluate(
     stats: &BTreeMap<TenantId, DatabaseMeasurements>,
     now: Stamp,
 ) {
-    if state.cluster.version < RELEASE_0_4 {
-        return;
-    }
     let is_recent = |stats: &&DatabaseMeasurements| now.millis_since(stats.at) <= MEASURED_MS;
     let mut ending: Vec<(&TenantId, &Usage)> = stats
         .iter()

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::audit::decode;
-use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::AlertId;
 use reeve_domain::machine::operation::{Outcome, Status as End};
@@ -119,20 +118,22 @@ fn raised(serial: usize, kind: Kind) -> RaisedAlert {
 }
 
 #[test]
-fn an_open_alert_gets_the_tenant_field_once_the_cluster_version_supports_that_field() {
+fn an_open_alert_from_release_0_3_gets_the_tenant_field() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let tenant = Some(TenantId::from_random(1));
     leader.hears(&world);
     report_readiness(&mut world, 1, Some(Cause::Full));
-    world.state.cluster.version = RELEASE_0_3;
     leader.after(&mut world, 61_000).expect("the cause has lasted a minute");
+    // Release 0.3 stored neither field.
+    let id = the(&world, Kind::TenantsNotReady, "vn-1").id;
+    let stored = world.state.alerts.get_mut(&id).unwrap();
+    stored.tenant = None;
+    stored.details.clear();
     let old = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!((&old.tenant, &old.first_tenant(&world.state)), (&None, &tenant));
-    assert_eq!(leader.after(&mut world, 61_000), None, "release 0.3 cannot store the field");
 
-    world.state.cluster.version = RELEASE_0_4;
-    leader.after(&mut world, 1_000).expect("the field is added");
+    leader.after(&mut world, 62_000).expect("the field is added");
     let mut new = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(new.turned, old.turned, "the webhook is not called again");
     new.detail = format!("{} is named first", TenantId::from_random(2));

@@ -1,7 +1,6 @@
 //! The alerts about lock waits, about what holds vacuum back, and about the ages of all databases.
 
 use reeve_domain::Stamp;
-use reeve_domain::cluster::version::RELEASE_0_3;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::usage::disk::{Disk, Purpose};
 use reeve_domain::group::usage::holders::{Activity, DatabaseAge, Holder, HolderKind, Holders, VacuumHolder};
@@ -71,9 +70,6 @@ fn a_long_lock_wait_names_the_blocker_and_lowers_only_that_tenants_grade() {
     let blocker =
         Holder { kind: HolderKind::Service, id: "4711".to_owned(), activity: Activity::IdleInTransaction };
     let locked = report(Holders { lock_blockers: [(tenant(1), blocker)].into(), ..Holders::default() });
-    let mut older = world.clone();
-    older.state.cluster.version = RELEASE_0_3;
-    assert!(evaluate(&older, locked.clone()).wrong.is_empty());
     assert_eq!(
         raise(&mut world, locked),
         "LongLockWait: Sessions of tenant cho-ray have waited a minute for a lock on member vn-1 of group vn-1: \

@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use reeve_client::Credentials;
 use reeve_client::grpc::Api;
 use reeve_client::v1::{Role, WhoAmIRequest};
-use reeve_domain::cluster::version::{RELEASE_0_1, Versions};
 use reeve_local::{Fleet, until};
 
 use crate::fixtures::admin::Admin;
@@ -42,18 +41,8 @@ async fn a_short_lived_issuing_ca_renews_itself_before_it_expires() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_from_release_0_1_renews_its_ca_once_it_is_given_the_root_key() -> Result<()> {
-    const VERSION: &str = "REEVE_PRETEND_VERSION";
-    let builder = Fleet::builder().nodes(1).regions::<String>([]);
-    let fleet = builder.node_env(VERSION, &RELEASE_0_1.to_string()).start().await?;
-    let node = fleet.node(1)?;
-    node.stop().await?;
-    node.set_env(VERSION, &Versions::KNOWN.max.to_string());
-    node.start()?;
+    let fleet = Fleet::builder().nodes(1).regions::<String>([]).without_root_ca_key().start().await?;
     let admin = Admin::of(&fleet)?;
-    until("the cluster version to rise", TIMEOUT, async || {
-        Ok((admin.json("cluster status", 0)?["cluster_version"] == Versions::KNOWN.max).then_some(()))
-    })
-    .await?;
     let (_, refusal) = admin.code_and_output("ca renew")?;
     ensure!(refusal.contains("does not hold the root CA's key"), "{refusal}");
     let key = fleet.dir().join("ca/root.key");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const SHOWN: [(&str, &[&str]); 2] = [
     ("docs/clients/rust.md", &["src/example.rs"]),
     (
-        "docs/reference/client-protocol.md",
+        "docs/contributing/writing-a-client.md",
         &[
             "python/registry.py",
             "python/database.py",

@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use crate::failover::admission::{onboard, switch_over};
 use crate::failover::fixture::{GROUP, TIMEOUT, builder};
 
-const GUIDE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/haproxy.md"));
+const GUIDE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/connecting.md"));
 const INSTALLED: &str = "/usr/sbin/haproxy";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

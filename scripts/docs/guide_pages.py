@@ -58,6 +58,7 @@ FIRST_STEPS = (
     Page("docs/isolation.md"),
     Page("docs/guides/monitoring.md"),
     Page("docs/guides/usage.md"),
+    Page("docs/start/connect.md", values={"export DATABASE_URL": "DATABASE_URL"}),
     Page("docs/guides/connecting.md"),
     Page(
         "docs/guides/tenants.md",

@@ -105,6 +105,7 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
     command -v openssl >/dev/null || missing+=(openssl)
     command -v zsh >/dev/null || missing+=(zsh)
     command -v fish >/dev/null || missing+=(fish)
+    command -v man >/dev/null && command -v groff >/dev/null || wanted+=(man-db groff-base)
     # The deployment tests run the containers' scripts and the systemd units.
     command -v curl >/dev/null || missing+=(curl)
     command -v jq >/dev/null || missing+=(jq)

@@ -9,6 +9,7 @@
 # Further arguments select tests: -p PACKAGE, -E FILTERSET, part of a test's name, or other options of `cargo nextest run`.
 # A selection builds only the tests of its packages, and runs no other check.
 # COVERAGE=1 also reports coverage, and gates it if a whole tier has run.
+# With CI=true, the run fails if this machine has to skip anything.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -212,6 +213,8 @@ run_newest() {
     fi
     [ $status = 0 ] || return $status
     "$bin/postgres" --version
+    # conda-forge has no pgaudit. The quick tier runs its test on Debian's PostgreSQL.
+    [ -e "$bin/../lib/pgaudit.so" ] || tests="($tests) - test(/^audit_log::pgaudit_/)"
     if is_selection || [ -n "$shard" ] || $only_failed; then none=pass; fi
     PATH=$bin:$PATH REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin TMPDIR=$(memory_or_disk) \
         nextest tests-postgres-18 tests-postgres-18 "($tests) & kind(test) & $filter" --no-tests=$none
@@ -283,6 +286,7 @@ echo "== $SECONDS s in total; JUnit reports are in $reports"
 if [ -s "$REEVE_NOT_PLAYED" ]; then
     echo "== skipped on this machine:"
     sort -u "$REEVE_NOT_PLAYED"
+    [ "${CI:-}" != true ] || failed+=("skipped with CI=true")
 fi
 if [ ${#failed[@]} -gt 0 ]; then
     [ ! -e "$scratch/last-lines" ] || cat "$scratch/last-lines"

@@ -13,9 +13,10 @@ jobs:
   test-all:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
+    # As in test.yml. One test also limits a node's memory, which needs the host's cgroups.
     container:
       image: rust:1.100-bookworm
-      options: --privileged --init --volume /tmp
+      options: --privileged --init --volume /tmp --sysctl net.ipv6.conf.all.disable_ipv6=0 --cgroupns host
     steps:
       - uses: actions/checkout@v6
         with:
@@ -40,6 +41,7 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
+      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv
       - run: make check-install
       - run: make package
       - uses: actions/upload-artifact@v7

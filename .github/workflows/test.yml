@@ -16,10 +16,10 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    # Tests mount small disks and create namespaces. /tmp is a volume, because overlayfs cannot write to an overlay.
+    # Tests mount small disks and create namespaces, and listen on ::1. /tmp is a volume, because overlayfs cannot write to an overlay.
     container:
       image: rust:1.100-bookworm
-      options: --privileged --init --volume /tmp
+      options: --privileged --init --volume /tmp --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup

@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../.."
 
 version=0.17.8
 venv=$HOME/.cache/reeve/ruff-$version
-command -v shellcheck >/dev/null || exit 3
+command -v shellcheck >/dev/null || { echo "lint: shellcheck is missing" >&2 && exit 3; }
 [ -x "$venv/bin/ruff" ] || { python3 -m venv "$venv" && "$venv/bin/pip" install --quiet "ruff==$version"; } || exit 3
 mypy_version=2.5.0
 mypy_venv=$HOME/.cache/reeve/mypy-$mypy_version

@@ -70,12 +70,16 @@ tar --create --directory "$stage" --owner=0 --group=0 --sort=name "$name" | gzip
 echo "$out/$name.tar.gz"
 
 # A machine that builds only the servers' packages needs no Node.
+not_built() {
+    echo "package: $1" >&2
+    [ "${CI:-}" != true ] || exit 1
+}
 status=0
 scripts/clients/node.sh pack "$out" || status=$?
-[ $status != 3 ] || echo "package: the npm tarball was not built" >&2
+[ $status != 3 ] || not_built "the npm tarball was not built"
 [ $status = 0 ] || [ $status = 3 ] || exit $status
 if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
     scripts/clients/python.sh wheel "$out"
 else
-    echo "package: the wheel was not built; it needs Python 3.11 with python3-venv" >&2
+    not_built "the wheel was not built; it needs Python 3.11 with python3-venv"
 fi

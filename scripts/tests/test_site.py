@@ -1,5 +1,6 @@
 """Runs scripts/docs/site.sh on a small manual."""
 
+import os
 import re
 import subprocess
 import tempfile
@@ -32,6 +33,8 @@ See [the error](runbooks/full.md#disk_full), [the code](../src/main.rs) and [its
 class SiteTest(unittest.TestCase):
     def setUp(self) -> None:
         if subprocess.run([SCRIPT, "--python"], capture_output=True, check=False).returncode == 3:
+            if os.environ.get("CI") == "true":
+                self.fail("Sphinx cannot be installed here")
             self.skipTest("Sphinx cannot be installed here")
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.source, self.site = folder / "source", folder / "site"

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Barrier;
 
-use crate::fixture::{self, TestInstance, TestTenant, allowed, undo};
+use crate::fixture::{TestInstance, TestTenant, allowed, undo};
 
 pub(super) fn cidrs(all: &[&str]) -> Vec<Cidr> {
     all.iter().map(|cidr| Cidr::parse(cidr).unwrap()).collect()
@@ -233,8 +233,7 @@ async fn the_address_of_a_listen_name_is_always_allowed() {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let seen = socket.connect("198.51.100.1:9").and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
-        let test = "the_address_of_a_listen_name_is_always_allowed";
-        return fixture::not_played(test, "this machine has only a loopback address");
+        return reeve_support::skip("this machine has only a loopback address").unwrap();
     };
     // Write the address in the three-part form `a.b.N`. The agent treats that form as a host name, and the system's
     // resolver turns it back into the address.
@@ -248,8 +247,7 @@ async fn the_address_of_a_listen_name_is_always_allowed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_allowlist_applies_to_ipv6_clients() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        let test = "the_allowlist_applies_to_ipv6_clients";
-        return fixture::not_played(test, "this machine has no IPv6");
+        return reeve_support::skip("this machine has no IPv6").unwrap();
     }
     let bench = TestInstance::set(|settings| settings.listen = "*".into()).await;
     let mut case = TestTenant::new(&bench, "ehr");

@@ -23,9 +23,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 use tempfile::TempDir;
 
-use crate::fixture::{
-    FORWARD, FixedCredential, TestInstance, TestTenant, allowed, not_played, order, perform,
-};
+use crate::fixture::{FORWARD, FixedCredential, TestInstance, TestTenant, allowed, order, perform};
 
 const OPERATION: &str = "op_00000000000000aa";
 const SCHEMA: &str = "CREATE TABLE patient (name text DEFAULT 'Hidden default');
@@ -178,7 +176,7 @@ async fn changes_personal_logins_and_tampering_are_recorded_without_pgaudit() {
 async fn pgaudit_records_nested_ddl_and_postgresql_starts_even_if_pgaudit_is_damaged() {
     let mut audited = Audited::new(true).await;
     if !has_pgaudit(&audited.bench.host).await {
-        return not_played("pgaudit", "it is not installed for this version of PostgreSQL");
+        return reeve_support::skip("pgaudit is not installed for this version of PostgreSQL").unwrap();
     }
     operations_are_named(&mut audited, true).await;
     an_application_cannot_forge(&mut audited).await;

@@ -278,7 +278,7 @@ async fn heartbeats_share_one_connection_and_notice_a_smart_shutdown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listening_on_all_ipv6_addresses_works() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return fixture::not_played("listening_on_all_ipv6_addresses_works", "no IPv6 loopback");
+        return reeve_support::skip("this machine has no IPv6").unwrap();
     }
     let bench = TestInstance::set(|settings| {
         settings.listen = "::".to_owned();

@@ -158,6 +158,8 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
             String::from_utf8_lossy(&shown.stderr)
         );
         ensure!(text.contains("EXAMPLES"), "{text}");
+    } else {
+        reeve_support::skip("install man-db and groff-base")?;
     }
     let odd = Command::new(reeve_program()).args(["man", "/proc/none"]).output()?;
     ensure!(odd.status.code() == Some(1) && String::from_utf8_lossy(&odd.stderr).contains("fix: "));

@@ -19,7 +19,7 @@ const CALLERS: usize = 3;
 
 pub async fn play() -> Result<()> {
     if let Some(why) = packet_loss::missing() {
-        return crate::scenarios::not_played("host_lost", &why);
+        return Ok(reeve_support::skip(&why)?);
     }
     crate::scenarios::as_one_copy(24, &[Fault::LoseHost(Leader), Fault::LoseHost(Follower)]).await?;
 

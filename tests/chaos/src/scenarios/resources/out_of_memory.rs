@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn play() -> Result<()> {
     if let Some(why) = out_of_memory::missing() {
-        return crate::scenarios::not_played("out_of_memory", &why);
+        return Ok(reeve_support::skip(&why)?);
     }
     let busy = registry()
         .node_env("REEVE_REGISTRY_RAFT__SNAPSHOT_ENTRIES", "20")

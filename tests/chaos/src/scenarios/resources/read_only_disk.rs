@@ -18,7 +18,7 @@ const FATAL: i32 = 70;
 
 pub async fn play() -> Result<()> {
     if let Some(why) = read_only::missing() {
-        return crate::scenarios::not_played("read_only_disk", &why);
+        return Ok(reeve_support::skip(&why)?);
     }
     let mut world = ChaosFleet::start(registry(), 29).await?;
     let mut registers = registers(&world).await?;

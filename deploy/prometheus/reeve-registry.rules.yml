@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: "An audit chain at {{ $labels.instance }} is broken"
           description: "An audit record in this node's archive is changed, missing or out of order."
-          runbook_url: docs/runbooks/audit-damaged.md#a-nodes-audit-chain-is-broken
+          runbook_url: docs/runbooks/audit-log.md#a-nodes-audit-chain-is-broken
 
       - alert: AuditStoreDamaged
         expr: max by (job) (reeve_audit_store_problems) > 0
@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: "Signed audit records of {{ $labels.job }} are missing or were changed"
           description: "Problems that the last verification found: {{ $value }}. `reeve audit status` names the first."
-          runbook_url: docs/runbooks/audit-damaged.md#the-audit-store-is-damaged
+          runbook_url: docs/runbooks/audit-log.md#the-audit-store-is-damaged
 
       - alert: AuditStoreNotVerified
         expr: max by (job) (reeve_audit_store_unverified) > 0
@@ -61,7 +61,7 @@ groups:
         annotations:
           summary: "The audit stores of {{ $labels.job }} cannot be verified"
           description: "A loss of records would go unnoticed. `reeve audit status` shows why."
-          runbook_url: docs/runbooks/audit-delayed.md#the-stores-are-not-verified
+          runbook_url: docs/runbooks/audit-log.md#the-stores-are-not-verified
 
       - alert: AuditVerifyStale
         expr: |
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: "The audit chains at {{ $labels.instance }} are not checked"
           description: "This node has not finished verifying its audit log for more than 25 hours."
-          runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
+          runbook_url: docs/runbooks/audit-log.md#a-node-does-not-verify-its-log
 
       - alert: AuthFailureBurst
         expr: sum by (job) (rate(reeve_rpc_server_call_duration_seconds_count{rpc_response_status_code=~"UNAUTHENTICATED|PERMISSION_DENIED"}[5m])) > 10

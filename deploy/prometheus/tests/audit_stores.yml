@@ -22,7 +22,7 @@ tests:
             exp_annotations:
               summary: Signed audit records of reeve-registry are missing or were changed
               description: "Problems that the last verification found: 2. `reeve audit status` names the first."
-              runbook_url: docs/runbooks/audit-damaged.md#the-audit-store-is-damaged
+              runbook_url: docs/runbooks/audit-log.md#the-audit-store-is-damaged
       - eval_time: 12m
         alertname: AuditStoreDamaged
         exp_alerts: []
@@ -45,4 +45,4 @@ tests:
             exp_annotations:
               summary: The audit stores of reeve-registry cannot be verified
               description: "A loss of records would go unnoticed. `reeve audit status` shows why."
-              runbook_url: docs/runbooks/audit-delayed.md#the-stores-are-not-verified
+              runbook_url: docs/runbooks/audit-log.md#the-stores-are-not-verified

@@ -315,7 +315,7 @@ tests:
             exp_annotations:
               summary: An audit chain at n2 is broken
               description: An audit record in this node's archive is changed, missing or out of order.
-              runbook_url: docs/runbooks/audit-damaged.md#a-nodes-audit-chain-is-broken
+              runbook_url: docs/runbooks/audit-log.md#a-nodes-audit-chain-is-broken
 
   # Every chain is whole.
   - interval: 1m
@@ -353,7 +353,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n1 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
+              runbook_url: docs/runbooks/audit-log.md#a-node-does-not-verify-its-log
 
   # Two nodes have started with a long history. One reads on; the other has stood still for two hours.
   - interval: 1m
@@ -377,7 +377,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n2 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
+              runbook_url: docs/runbooks/audit-log.md#a-node-does-not-verify-its-log
 
   # A node is started again every two hours, each time before its check has ended. Twice is no alarm.
   - interval: 1m
@@ -399,7 +399,7 @@ tests:
             exp_annotations:
               summary: The audit chains at n1 are not checked
               description: This node has not finished verifying its audit log for more than 25 hours.
-              runbook_url: docs/runbooks/audit-delayed.md#a-node-does-not-verify-its-log
+              runbook_url: docs/runbooks/audit-log.md#a-node-does-not-verify-its-log
 
   # The chains are checked twice a day.
   - interval: 1m

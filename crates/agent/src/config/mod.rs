@@ -127,7 +127,8 @@ pub enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Isolation {
-    /// The interval between rounds of the isolation check, 1 s to 60 s.
+    /// The time within which the isolation check finds a problem of the whole server, 1 s to 60 s. Rounds run a little
+    /// more often.
     pub every_s: u64,
     /// The minimum number of tenant databases that one round inspects. The others follow in later rounds.
     pub databases_per_round: usize,

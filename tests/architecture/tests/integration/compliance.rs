@@ -1,17 +1,19 @@
-//! Checks that every compliance control in docs/compliance.md refers to a test that exists.
+//! Checks that every control in docs/compliance.md has tests in the contributors' pages, and that those tests exist.
 
 use std::fs;
 
 use crate::workspace::root;
 
-/// The last column heading of each table that maps compliance controls to tests.
-const HEADING: &str = "| Test |";
+/// The first column heading of each table of compliance controls.
+const HEADING: &str = "| Control |";
 
 #[test]
 fn every_control_refers_to_tests_that_exist() {
-    let page = fs::read_to_string(root().join("docs/compliance.md")).unwrap();
-    let read = |path: &str| fs::read_to_string(root().join("docs").join(path)).ok();
-    assert!(rows(&page).count() >= 30);
+    let claims = fs::read_to_string(root().join("docs/compliance.md")).unwrap();
+    let read = |path: &str| fs::read_to_string(root().join("docs/contributing/internals").join(path)).ok();
+    let page = read("compliance-tests.md").unwrap();
+    assert!(controls(&claims).len() >= 16);
+    assert_eq!(controls(&page), controls(&claims));
     assert_eq!(problems(&page, read), Vec::<String>::new());
 }
 
@@ -30,6 +32,10 @@ fn a_row_without_a_real_test_is_reported() {
 fn rows(page: &str) -> impl Iterator<Item = &str> {
     let tables = page.split(HEADING).skip(1);
     tables.flat_map(|table| table.lines().skip(2).take_while(|line| line.starts_with('|')))
+}
+
+fn controls(page: &str) -> Vec<&str> {
+    rows(page).filter_map(|row| row.split('|').nth(1)).collect()
 }
 
 /// Finds rows that name no test, or a test that does not exist. A row's last cell holds links such as

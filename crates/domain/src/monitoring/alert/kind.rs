@@ -791,7 +791,7 @@ kinds! {
     AuditCheckpointOverdue {
         when: "Records have had no signed checkpoint for two intervals, or a requested checkpoint has failed. The \
             condition must last a minute",
-        runbook: "audit-delayed.md#checkpoints-are-not-signed",
+        runbook: "audit-log.md#checkpoints-are-not-signed",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::Registry,
@@ -885,7 +885,7 @@ kinds! {
     AuditLoggingChanged {
         when: "In the last hour, a logging setting was changed, the catalogs changed without a logged statement, or \
             audited tables could go unrecorded",
-        runbook: "audit-damaged.md#logging-was-changed",
+        runbook: "audit-log.md#logging-was-changed",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::Member,
@@ -904,7 +904,7 @@ kinds! {
     AuditLogGap {
         when: "In the last hour, a member's records were lost or its chain broke. The subject `audit-checkpoints` \
             means a missing or altered checkpoint",
-        runbook: "audit-damaged.md#a-gap-in-a-members-records",
+        runbook: "audit-log.md#a-gap-in-a-members-records",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::MemberOrCheckpoints,
@@ -920,7 +920,7 @@ kinds! {
 
     AuditLogSilent {
         when: "A running agent has sent no audit report for 90 s. It should send one every 5 s",
-        runbook: "audit-delayed.md#an-agent-sends-no-audit-reports",
+        runbook: "audit-log.md#an-agent-sends-no-audit-reports",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::Member,
@@ -939,7 +939,7 @@ kinds! {
     AuditRecordsNotStored {
         when: "None of a member's records has reached the store for 30 s. Without any store, `BackupStoreMissing` \
             fires instead",
-        runbook: "audit-delayed.md#the-audit-store-fails",
+        runbook: "audit-log.md#the-audit-store-fails",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::Member,
@@ -957,7 +957,7 @@ kinds! {
 
     AuditForwardingStalled {
         when: "Forwarding to the SIEM has failed for a minute",
-        runbook: "audit-delayed.md#forwarding-fails",
+        runbook: "audit-log.md#forwarding-fails",
         registry: RegistryRule {
             since: RELEASE_0_2,
             per: Per::Registry,
@@ -1119,7 +1119,7 @@ kinds! {
 
     AuditStoreDamaged {
         when: "The last verification of the stores found problems that no admin has accepted",
-        runbook: "audit-damaged.md#the-audit-store-is-damaged",
+        runbook: "audit-log.md#the-audit-store-is-damaged",
         registry: RegistryRule {
             since: RELEASE_0_3,
             per: Per::Registry,
@@ -1144,7 +1144,7 @@ kinds! {
     AuditStoreNotVerified {
         when: "The last verification could not read a store, or none has finished for two intervals (at least 2 \
             hours). The condition must last a minute",
-        runbook: "audit-delayed.md#the-stores-are-not-verified",
+        runbook: "audit-log.md#the-stores-are-not-verified",
         registry: RegistryRule {
             since: RELEASE_0_3,
             per: Per::Registry,

@@ -488,7 +488,7 @@ alerts! {
 
     AuditChainBroken {
         when: "A node found a changed, missing or misordered record in its own archive",
-        runbook: "audit-damaged.md#a-nodes-audit-chain-is-broken",
+        runbook: "audit-log.md#a-nodes-audit-chain-is-broken",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "reeve_audit_chain_ok == 0",
@@ -501,7 +501,7 @@ alerts! {
 
     AuditVerifyStale {
         when: "A node has not verified its log for 25 hours, and makes no progress or has started over three times",
-        runbook: "audit-delayed.md#a-node-does-not-verify-its-log",
+        runbook: "audit-log.md#a-node-does-not-verify-its-log",
         prometheus: &[PrometheusRule {
             // The first check of a long history takes hours, so progress suppresses this, unless the check keeps
             // restarting.

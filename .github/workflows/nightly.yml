@@ -13,9 +13,10 @@ jobs:
   test-all:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
+    # As in test.yml. One test also limits a node's memory, which needs the host's cgroups.
     container:
       image: rust:1.100-bookworm
-      options: --privileged --init --volume /tmp
+      options: --privileged --init --volume /tmp --sysctl net.ipv6.conf.all.disable_ipv6=0 --cgroupns host
     steps:
       - uses: actions/checkout@v6
         with:
@@ -40,6 +41,7 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
+      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv
       - run: make check-install
       - run: make package
       - uses: actions/upload-artifact@v7
@@ -78,7 +80,7 @@ jobs:
           PART: ${{ matrix.part }}
         run: |
           status=0
-          scripts/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
+          scripts/testing/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
           [ ! -e mutants.out/report.md ] || cat mutants.out/report.md >>"$GITHUB_STEP_SUMMARY"
           exit "$status"
       - uses: actions/upload-artifact@v7
@@ -117,10 +119,10 @@ jobs:
         env:
           CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
           STATUS: ${{ needs.test-all.result }}
-        run: scripts/post_results.py coverage results/test-all/profiles/summary.json --status "$STATUS" --run-url "$RUN_URL"
+        run: scripts/testing/post_results.py coverage results/test-all/profiles/summary.json --status "$STATUS" --run-url "$RUN_URL"
       - name: Post mutants results
         if: ${{ !cancelled() }}
         env:
           CHAT_WEBHOOK_URL: ${{ secrets.CHAT_WEBHOOK_URL }}
           STATUS: ${{ needs.mutants.result }}
-        run: scripts/post_results.py mutants results/mutants --status "$STATUS" --run-url "$RUN_URL"
+        run: scripts/testing/post_results.py mutants results/mutants --status "$STATUS" --run-url "$RUN_URL"

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::audit::decode;
-use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::AlertId;
 use reeve_domain::machine::operation::{Outcome, Status as End};
@@ -119,20 +118,22 @@ fn raised(serial: usize, kind: Kind) -> RaisedAlert {
 }
 
 #[test]
-fn an_open_alert_gets_the_tenant_field_once_the_cluster_version_supports_that_field() {
+fn an_open_alert_from_release_0_3_gets_the_tenant_field() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let tenant = Some(TenantId::from_random(1));
     leader.hears(&world);
     report_readiness(&mut world, 1, Some(Cause::Full));
-    world.state.cluster.version = RELEASE_0_3;
     leader.after(&mut world, 61_000).expect("the cause has lasted a minute");
+    // Release 0.3 stored neither field.
+    let id = the(&world, Kind::TenantsNotReady, "vn-1").id;
+    let stored = world.state.alerts.get_mut(&id).unwrap();
+    stored.tenant = None;
+    stored.details.clear();
     let old = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!((&old.tenant, &old.first_tenant(&world.state)), (&None, &tenant));
-    assert_eq!(leader.after(&mut world, 61_000), None, "release 0.3 cannot store the field");
 
-    world.state.cluster.version = RELEASE_0_4;
-    leader.after(&mut world, 1_000).expect("the field is added");
+    leader.after(&mut world, 62_000).expect("the field is added");
     let mut new = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(new.turned, old.turned, "the webhook is not called again");
     new.detail = format!("{} is named first", TenantId::from_random(2));
@@ -606,10 +607,22 @@ fn a_sequences_alert_names_its_column_and_stays_open_until_the_tenant_is_checked
 
 #[test]
 fn failing_loops_raise_one_alert_that_names_them() {
-    let (world, mut found) = (TestCluster::hospital(), AlertEvaluation::default());
-    failing_loops(&mut found, &world.state, &[]);
+    let mut found = AlertEvaluation::default();
+    failing_loops(&mut found, &[]);
     assert!(found.wrong.is_empty());
-    failing_loops(&mut found, &world.state, &["backups", "scrub"]);
+    failing_loops(&mut found, &["backups", "scrub"]);
     let raised: Vec<_> = found.wrong.values().map(|alert| (alert.kind, alert.detail.as_str())).collect();
     assert_eq!(raised, [(Kind::RegistryLoopFailing, "backups, scrub")]);
+}
+
+#[test]
+fn an_alert_waits_for_the_cluster_version_that_it_declares() {
+    let (mut world, mut found) = (TestCluster::hospital(), AlertEvaluation::default());
+    failing_loops(&mut found, &["backups"]);
+    let since = Kind::RegistryLoopFailing.rule().since;
+    for (version, is_raised) in [(since - 1, false), (since, true)] {
+        world.state.cluster.version = version;
+        let report = delta(&world.state, &found, &mut AlertHistory::default(), Stamp(world.now));
+        assert_eq!(report.is_some(), is_raised, "{version}");
+    }
 }

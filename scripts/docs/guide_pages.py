@@ -68,16 +68,23 @@ FIRST_STEPS = (
 
 TENANT_IN_USE = (
     Page(
-        "docs/guides/schema-changes.md",
+        "docs/start/existing-databases.md",
         has_shell_blocks=True,
         prepare=(
             "migration 20260101000000_init 'CREATE TABLE patient (name text);' 'DROP TABLE patient;'",
             "echo \"INSERT INTO patient VALUES ('An');\" >prisma/seed.sql",
+            "reeve schema push app prisma/migrations --seed prisma/seed.sql",
+            "reeve tenant create staging --region vn --channel app",
+            "reeve tenant export staging old.dump",
         ),
-        # `export` would hide the command's exit status.
-        values={"export DATABASE_URL": "DATABASE_URL"},
+        # A dump stands for the old server. The system tests import from live servers.
+        values={"$OLD/ehr_cho_ray": "old.dump", "--region local": "--region vn --channel app"},
+        left_out=("--databases", "psql $OLD"),
+    ),
+    Page(
+        "docs/start/schema-changes.md",
+        has_shell_blocks=True,
         before={
-            "reeve psql": "reeve tenant create staging --region vn --channel app",
             "prisma/migrations --dry-run": "add_column 20260102000000 born; add_column 20260103000000 phone",
             "migrate cho-ray --dry-run": "add_column 20260104000000 email && reeve schema push app prisma/migrations",
         },

@@ -111,7 +111,7 @@ groups:
         annotations:
           summary: "A base backup of group {{ $labels.group }} of {{ $labels.job }} is damaged"
           description: "No new full base backup has finished yet. `reeve backup base ls` shows the details."
-          runbook_url: docs/runbooks/wal-archive.md#a-base-backup-is-damaged
+          runbook_url: docs/runbooks/backups-failing.md#a-base-backup-is-damaged
 
       - alert: CertExpires
         expr: |
@@ -540,7 +540,7 @@ groups:
         annotations:
           summary: "The WAL archive of group {{ $labels.group }} of {{ $labels.job }} is not up to date"
           description: "Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why."
-          runbook_url: docs/runbooks/wal-archive.md#archiving-has-stalled
+          runbook_url: docs/runbooks/backups-failing.md#archiving-has-stalled
 
       - alert: WebhookFailing
         expr: max by (job, webhook) (reeve_webhook_failing_seconds) >= 300 or max by (job, webhook) (reeve_webhook_missed_events) > 0

@@ -84,27 +84,43 @@ TENANT_IN_USE = (
         left_out=("npx prisma",),
     ),
     Page(
+        "docs/start/restore.md",
+        has_shell_blocks=True,
+        prepare=("reeve backup create cho-ray",),
+        values={"2026-03-14T09:26:53+07:00": '"$now"'},
+        before={"--time 2026": "eventually can_restore_now"},
+        # This fleet is not ten minutes old, and has no table "Patient". The tenant is undeleted further down.
+        left_out=("10 minutes ago", '"Patient"', "tenant undelete"),
+    ),
+    Page(
         "docs/guides/backups.md",
         has_shell_blocks=True,
-        prepare=("reeve backup create cho-ray", "mkdir -m 755 backups"),
+        prepare=("mkdir -m 755 backups",),
         values={
-            "2026-03-14T09:26:53+07:00": '"$now"',
             "store add": "store add --name second",
             "/mnt/backups": '"$PWD/backups"',
-            "--root-key root.key": "--root-key fleet/root.key",
-            "my-clinic.dump": "cho-ray.dump",
-            "--channel clinic": "--channel app",
-            "--dbname scratch": "--file scratch.sql",
             "b_0123456789abcdef": "$(reeve backup ls cho-ray -o json | jq -r '.backups[-1].id')",
         },
-        before={
-            "--time 2026": "eventually can_restore_now",
-            "tenant undelete": "reeve tenant unhold cho-ray"
-            " && reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss",
-            "--out cho-ray.dump": "rm cho-ray.dump",
+        before={"backup rm": "reeve tenant unhold cho-ray"},
+        # The CLI's tests run these against servers of their own.
+        left_out=("s3://", "gs://", "blob.core.windows.net"),
+    ),
+    Page(
+        "docs/start/restore.md",
+        section="Undelete a tenant",
+        has_shell_blocks=True,
+        prepare=("reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss",),
+    ),
+    Page(
+        "docs/reference/recovery.md",
+        has_shell_blocks=True,
+        prepare=("rm cho-ray.dump",),
+        values={
+            "/mnt/backups": '"$PWD/backups"',
+            "--root-key root.key": "--root-key fleet/root.key",
+            "--dbname scratch": "--file scratch.sql",
         },
-        # The CLI's tests run these against servers of their own. This fleet is not ten minutes old.
-        left_out=("s3://", "gs://", "blob.core.windows.net", "postgresql://", "10 minutes ago"),
+        left_out=("restore-server",),
     ),
     Page("docs/guides/postgresql-settings.md", values={"8GB": "96MB", "4GB": "64MB"}),
 )
@@ -120,10 +136,8 @@ MOVES = Page(
     values={"--to vn-2": "--to sg-1", "drain vn-1": "drain vn-1 --to sg"},
 )
 
-# The CLI's tests run the rest of this page.
 LOST_GROUP = Page(
-    "docs/guides/disaster-recovery.md",
-    section="Recover a lost group",
+    "docs/guides/recover-group.md",
     has_shell_blocks=True,
     prepare=("reeve backup create cho-ray",),
     # The moves leave cho-ray on eu-1, too recently for it to be in that group's WAL archive.

@@ -121,7 +121,7 @@ tests:
             exp_annotations:
               summary: The WAL archive of group vn-1 of reeve-registry is not up to date
               description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
-              runbook_url: docs/runbooks/wal-archive.md#archiving-has-stalled
+              runbook_url: docs/runbooks/backups-failing.md#archiving-has-stalled
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -129,7 +129,7 @@ tests:
             exp_annotations:
               summary: The WAL archive of group vn-2 of reeve-registry is not up to date
               description: Its tenants cannot be restored to the present. `reeve backup ls TENANT` shows why.
-              runbook_url: docs/runbooks/wal-archive.md#archiving-has-stalled
+              runbook_url: docs/runbooks/backups-failing.md#archiving-has-stalled
       - eval_time: 45m
         alertname: WalArchiveStalled
         exp_alerts: []
@@ -149,7 +149,7 @@ tests:
             exp_annotations:
               summary: A base backup of group vn-1 of reeve-registry is damaged
               description: No new full base backup has finished yet. `reeve backup base ls` shows the details.
-              runbook_url: docs/runbooks/wal-archive.md#a-base-backup-is-damaged
+              runbook_url: docs/runbooks/backups-failing.md#a-base-backup-is-damaged
       - eval_time: 4m
         alertname: BaseBackupDamaged
         exp_alerts: []

@@ -23,7 +23,7 @@ use crate::state_machine::divergence;
 
 /// Advice for an operator whose node cannot rejoin because the cluster has lost its quorum.
 pub(crate) const RECOVER: &str = "if no quorum is left, `reeve cluster recover` starts a new cluster from \
-     the folder (docs/guides/disaster-recovery.md)";
+     the folder (docs/guides/recover-registry.md)";
 
 /// The number of log entries to read at a time.
 const CHUNK: u64 = 1_000;

@@ -20,7 +20,7 @@ use super::outcome::{Outcome, State};
 use super::progress::Progress;
 use crate::output::to_the_second;
 
-const GUIDE: &str = "docs/guides/disaster-recovery.md";
+const GUIDE: &str = "docs/start/recover.md";
 
 /// The inputs of a report.
 pub(super) struct Facts<'a> {

@@ -199,7 +199,7 @@ async fn entries_that_a_later_leader_overwrote_are_not_recovered() {
     assert_eq!(missing, lacks(7..=20));
 }
 
-/// Follows the procedure that docs/guides/disaster-recovery.md gives as the last resort.
+/// Follows the procedure that docs/guides/recover-registry.md gives as the last resort.
 #[tokio::test]
 async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     let folder = tempfile::tempdir().unwrap();

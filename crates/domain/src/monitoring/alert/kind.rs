@@ -745,7 +745,7 @@ kinds! {
 
     WalArchiveStalled {
         when: "A primary cannot store its WAL or a base backup, or has not reported on that for 25 minutes",
-        runbook: "wal-archive.md#archiving-has-stalled",
+        runbook: "backups-failing.md#archiving-has-stalled",
         registry: RegistryRule {
             since: RELEASE_0_1,
             per: Per::Group,
@@ -774,7 +774,7 @@ kinds! {
     WalSegmentMissing {
         when: "The archive lacks a segment that the primary no longer has. The agent checks every 5 minutes. A \
             segment that a verification found damaged counts as missing",
-        runbook: "wal-archive.md#a-segment-is-missing",
+        runbook: "backups-failing.md#a-segment-is-missing",
         registry: RegistryRule {
             since: RELEASE_0_1,
             per: Per::Group,
@@ -1290,7 +1290,7 @@ kinds! {
     BaseBackupDamaged {
         when: "A restore, a drill or a verification could not read a base backup, and no full base backup has \
             finished since",
-        runbook: "wal-archive.md#a-base-backup-is-damaged",
+        runbook: "backups-failing.md#a-base-backup-is-damaged",
         registry: RegistryRule {
             since: RELEASE_0_4,
             per: Per::Group,

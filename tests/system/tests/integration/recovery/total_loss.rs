@@ -291,7 +291,7 @@ fn in_bucket(server: &Server) -> String {
     )
 }
 
-/// The disaster recovery guide shows exactly the options that the tests above use.
+/// The guide to recovering the registry shows exactly the options that the tests above use.
 #[test]
 fn the_guide_shows_the_tested_options() -> Result<()> {
     let restore = ["--root-key", "--dir", "--admin", "--api", "--peer", "--http"];
@@ -302,7 +302,7 @@ fn the_guide_shows_the_tested_options() -> Result<()> {
         ("cluster snapshot restore", &restore),
         ("cluster recover", &recover),
     ] {
-        ensure!(recovery::documented(verb)? == options, "docs/guides/disaster-recovery.md: {verb}");
+        ensure!(recovery::documented(verb)? == options, "docs/guides/recover-registry.md: {verb}");
     }
     Ok(())
 }

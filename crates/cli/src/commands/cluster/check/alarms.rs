@@ -94,7 +94,7 @@ impl AlarmList {
         let quorum = voters / 2 + 1;
         if picture.leader().is_none() {
             let what = "there is no leader, so writes are unavailable".to_owned();
-            let fix = "start the nodes that are down; if they are permanently lost, see docs/guides/disaster-recovery.md";
+            let fix = "start the nodes that are down; if they are permanently lost, see docs/guides/recover-registry.md";
             self.add(Level::Failure, "no_leader", 0, what, fix);
         }
         if well < quorum {

@@ -1,5 +1,5 @@
 # Alerts on the agents and their PostgreSQL servers (docs/reference/metrics.md has the scrape configuration). The registry raises
-# some of them itself (docs/guides/monitoring.md); these rules also work while the registry is down.
+# some of them itself (docs/start/alerts.md); these rules also work while the registry is down.
 # The rules are generated from the declarations in crates/domain/src/monitoring/alert.
 groups:
   - name: reeve-agent
@@ -118,7 +118,7 @@ groups:
         annotations:
           summary: "Standby {{ $labels.standby }} of {{ $labels.instance }} is far behind"
           description: "Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it."
-          runbook_url: docs/runbooks/standby-down.md#replication-lag
+          runbook_url: docs/runbooks/postgresql-down.md#replication-lag
 
       - alert: TenantsNotReady
         expr: |

@@ -216,7 +216,7 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.job }} cannot fail over"
           description: "If it loses its primary now, no standby is promoted automatically. A strict group without any standby also accepts no writes."
-          runbook_url: docs/runbooks/standby-down.md#the-group-cannot-fail-over
+          runbook_url: docs/runbooks/postgresql-down.md#the-group-cannot-fail-over
 
       - alert: RegistryBackupStale
         expr: |
@@ -457,7 +457,7 @@ groups:
         annotations:
           summary: "Standby {{ $labels.agent }} of group {{ $labels.group }} has lost its replication slot"
           description: "The primary has removed WAL that it needs, so it must be cloned again."
-          runbook_url: docs/runbooks/standby-down.md#replication-lag
+          runbook_url: docs/runbooks/postgresql-down.md#replication-lag
 
       - alert: RestartPending
         expr: max by (job, group) (reeve_group_restart_pending) > 0
@@ -506,7 +506,7 @@ groups:
         annotations:
           summary: "Standby {{ $labels.agent }} of group {{ $labels.group }} does not stream"
           description: "It serves no reads and protects no commits."
-          runbook_url: docs/runbooks/standby-down.md#a-standby-is-down
+          runbook_url: docs/runbooks/postgresql-down.md#a-standby-is-down
 
       - alert: StreamDown
         expr: max by (job, group, stream) (reeve_cdc_stream_down) == 1

@@ -56,7 +56,7 @@ FIRST_STEPS = (
         ),
     ),
     Page("docs/isolation.md"),
-    Page("docs/guides/monitoring.md"),
+    Page("docs/start/alerts.md"),
     Page("docs/guides/usage.md"),
     Page("docs/start/connect.md", values={"export DATABASE_URL": "DATABASE_URL"}),
     Page("docs/guides/connecting.md"),
@@ -151,12 +151,19 @@ LOST_GROUP = Page(
     values={"vn-1": "eu-1", "--to vn-2": "--to sg-1 --from-backups"},
 )
 
+REPLICATION = Page(
+    "docs/reference/replication.md",
+    has_shell_blocks=True,
+    # A loaded machine pauses for longer than a lease of 1 s allows.
+    values={"lease vn-1 1s": "lease vn-1 1s --dry-run"},
+)
+
 FAILOVER = Page(
     "docs/guides/failover.md",
     has_shell_blocks=True,
+    # It needs a second machine.
+    left_out=("host invite",),
     values={
-        # A loaded machine pauses for longer than a lease of 1 s allows.
-        "lease vn-1 1s": "lease vn-1 1s --dry-run",
         "reinit vn-1 vn-2": "reinit vn-1 vn-2 --confirm vn-2",
         "remove-member vn-1 vn-3": "remove-member vn-1 vn-3 --confirm vn-3",
         "--accept-data-loss": "--accept-data-loss --confirm vn-1",
@@ -167,5 +174,5 @@ FLEETS = (
     Fleet((), FIRST_STEPS),
     Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--persist", "fleet"), TENANT_IN_USE),
     Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn,eu,sg"), (MOVES, LOST_GROUP)),
-    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--members", "3"), (FAILOVER,)),
+    Fleet(("--nodes", "1", "--tenants", "0", "--regions", "vn", "--members", "3"), (REPLICATION, FAILOVER)),
 )

@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: Standby ward of vn-1:7413 is far behind
               description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
-              runbook_url: docs/runbooks/standby-down.md#replication-lag
+              runbook_url: docs/runbooks/postgresql-down.md#replication-lag
           - exp_labels:
               severity: warning
               job: reeve-agent
@@ -145,7 +145,7 @@ tests:
             exp_annotations:
               summary: Standby attic of vn-2:7413 is far behind
               description: Its replay lag is over 1 GB of WAL or over five minutes. Credential rotations wait for it.
-              runbook_url: docs/runbooks/standby-down.md#replication-lag
+              runbook_url: docs/runbooks/postgresql-down.md#replication-lag
 
   # One server is so far beyond the capacity of a group that its agent leaves tenants out.
   - interval: 1m

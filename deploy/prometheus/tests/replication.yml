@@ -104,7 +104,7 @@ tests:
             exp_annotations:
               summary: Group vn-1 of reeve-registry cannot fail over
               description: If it loses its primary now, no standby is promoted automatically. A strict group without any standby also accepts no writes.
-              runbook_url: docs/runbooks/standby-down.md#the-group-cannot-fail-over
+              runbook_url: docs/runbooks/postgresql-down.md#the-group-cannot-fail-over
       - eval_time: 12m
         alertname: StandbyDown
         exp_alerts:
@@ -116,7 +116,7 @@ tests:
             exp_annotations:
               summary: Standby vn-2 of group vn-1 does not stream
               description: It serves no reads and protects no commits.
-              runbook_url: docs/runbooks/standby-down.md#a-standby-is-down
+              runbook_url: docs/runbooks/postgresql-down.md#a-standby-is-down
       - eval_time: 12m
         alertname: AgentSilent
         exp_alerts: []
@@ -134,7 +134,7 @@ tests:
             exp_annotations:
               summary: Standby vn-2 of group vn-1 has lost its replication slot
               description: The primary has removed WAL that it needs, so it must be cloned again.
-              runbook_url: docs/runbooks/standby-down.md#replication-lag
+              runbook_url: docs/runbooks/postgresql-down.md#replication-lag
 
   # A member that is being cloned runs no PostgreSQL.
   - interval: 1m

@@ -179,7 +179,7 @@ const TENANTS: &[(R, &str)] = &[
         R::TenantNotReady,
         "The tenant is active, but its services would fail to connect (metadata `cause`). This error is returned only if \
          `require_ready` is set. `reeve tenant status` shows why \
-         ([docs/guides/monitoring.md](../guides/monitoring.md#tenant-readiness)). Retry later, or without \
+         ([docs/reference/health.md](health.md#login-probes)). Retry later, or without \
          `require_ready`.",
     ),
     (R::WebhookNotFound, "There is no webhook of this name. `reeve webhook ls` lists the webhooks."),

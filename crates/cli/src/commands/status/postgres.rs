@@ -47,7 +47,7 @@ fn finding(version: &str, servers: &[&str]) -> Option<Finding> {
             "PostgreSQL {version} on {names} has known bugs in features that Reeve uses ({count} in all): {}",
             first.effect
         ),
-        fix: format!("update to {} or later; see docs/reference/postgresql-bugs.md", release.fixed_in()),
+        fix: format!("update to {} or later; see docs/guides/minor-updates.md", release.fixed_in()),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Lists the bugs of PostgreSQL's minor releases in features that Reeve uses.
 //!
-//! The entries come from PostgreSQL's release notes. `docs/reference/postgresql-bugs.md` repeats them, and a test
+//! The entries come from PostgreSQL's release notes. `docs/guides/minor-updates.md` repeats them, and a test
 //! compares the two.
 
 use std::ops::Range;

@@ -396,7 +396,7 @@ kinds! {
     NoSafeStandby {
         when: "For a minute, too few of the standbys that acknowledge commits have been running. Groups that are \
             paused, or have no standby in the primary's region, are exempt",
-        runbook: "standby-down.md#the-group-cannot-fail-over",
+        runbook: "postgresql-down.md#the-group-cannot-fail-over",
         registry: RegistryRule {
             since: RELEASE_0_1,
             per: Per::Group,
@@ -423,7 +423,7 @@ kinds! {
     StandbyDown {
         when: "A standby's agent or PostgreSQL has not answered for a minute (Prometheus: has not streamed for 2 \
             minutes)",
-        runbook: "standby-down.md#a-standby-is-down",
+        runbook: "postgresql-down.md#a-standby-is-down",
         registry: RegistryRule {
             since: RELEASE_0_1,
             per: Per::Member,
@@ -1187,7 +1187,7 @@ kinds! {
     SpareAgentDown {
         when: "An external group's spare agent has been unable to take over for a minute, unless only its priority \
             prevents that",
-        runbook: "standby-down.md#a-spare-agent-is-down",
+        runbook: "postgresql-down.md#a-spare-agent-is-down",
         registry: RegistryRule {
             since: RELEASE_0_3,
             per: Per::Member,
@@ -1313,7 +1313,7 @@ kinds! {
 
     SequenceNearLimit {
         when: "A tenant's sequence has used 75% of its values",
-        runbook: "sequence-ending.md#widen-the-column",
+        runbook: "statements-failing.md#widen-the-column",
         registry: RegistryRule {
             since: RELEASE_0_4,
             per: Per::Group,
@@ -1329,7 +1329,7 @@ kinds! {
 
     SequenceEnding {
         when: "A tenant's sequence has used 95% of its values",
-        runbook: "sequence-ending.md#if-inserts-already-fail",
+        runbook: "statements-failing.md#if-inserts-already-fail",
         registry: RegistryRule {
             since: RELEASE_0_4,
             per: Per::Group,
@@ -1362,7 +1362,7 @@ kinds! {
     LongLockWait {
         when: "A tenant's session has waited a minute for a lock. Or sessions have kept waiting and timing out for a \
             minute, behind a transaction that is over a minute old",
-        runbook: "lock-waits.md#end-the-blocker",
+        runbook: "vacuum-blocked.md#end-the-blocker",
         registry: RegistryRule {
             since: RELEASE_0_4,
             per: Per::Member,
@@ -1416,7 +1416,7 @@ kinds! {
 
     SequenceBehind {
         when: "Inserts keep violating a unique key that a sequence fills",
-        runbook: "sequence-ending.md#advance-the-sequence",
+        runbook: "statements-failing.md#advance-the-sequence",
         registry: RegistryRule {
             since: RELEASE_0_4,
             per: Per::Group,

@@ -385,7 +385,7 @@ alerts! {
 
     ReplicationLag {
         when: "A standby has been over 1 GB or 300 s behind for 5 minutes",
-        runbook: "standby-down.md#replication-lag",
+        runbook: "postgresql-down.md#replication-lag",
         prometheus: &[PrometheusRule {
             // A member of the group, or a standby that you run yourself. Its slot keeps at most 4 GB of WAL.
             program: Program::Agent,
@@ -399,7 +399,7 @@ alerts! {
 
     ReplicationSlotLost {
         when: "The primary has removed WAL that a standby needs",
-        runbook: "standby-down.md#replication-lag",
+        runbook: "postgresql-down.md#replication-lag",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, group, agent) (reeve_standby_slot_lost) == 1",

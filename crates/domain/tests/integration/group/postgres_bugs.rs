@@ -27,7 +27,7 @@ fn the_manual_lists_every_bug() {
         let (first, rest) = bug.effect.split_at(1);
         rows += &format!("| {}{rest} | {} |\n", first.to_uppercase(), cells.collect::<Vec<_>>().join(" | "));
     }
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/postgresql-bugs.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/minor-updates.md");
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains(&format!("|---|\n{rows}\n")), "the table must have these rows:\n{rows}");
 }

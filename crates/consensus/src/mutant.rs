@@ -14,7 +14,7 @@ pub enum Mutant {
     /// Recovery applies only the entries that the surviving node knew to be committed.
     RecoverCommittedOnly,
     /// A restore continues from the backup's revision instead of skipping ahead.
-    RestoreWithoutLeap,
+    RestoreWithoutBump,
     /// Applying an entry makes the State diverge.
     StrayState,
     /// A node grants a vote before it has flushed the vote to disk.
@@ -80,7 +80,7 @@ impl Mutant {
             Mutant::ReadWithoutIndex => "read_without_index",
             Mutant::BelieveWitness => "believe_witness",
             Mutant::RecoverCommittedOnly => "recover_committed_only",
-            Mutant::RestoreWithoutLeap => "restore_without_leap",
+            Mutant::RestoreWithoutBump => "restore_without_leap",
             Mutant::StrayState => "stray_state",
             Mutant::ForgetVote => "forget_vote",
             Mutant::ForgetRequest => "forget_request",

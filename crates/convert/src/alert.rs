@@ -25,7 +25,7 @@ pub fn alert(state: &State, from: &Alert) -> v1::Alert {
         resolve_time: from.resolved.map(time::timestamp),
         acknowledgement,
         times: from.times,
-        told: was_delivered(state.alerts_told, from),
+        told: was_delivered(state.alerts_delivered, from),
         mod_revision: from.modified.0,
         message: from.message(&names),
         tenants: names.all.iter().map(|one| tenant(from, &names, one)).collect(),
@@ -46,7 +46,7 @@ fn tenant(of: &Alert, names: &alert::Names, from: &alert::NamedTenant) -> v1::Al
 }
 
 fn was_delivered(through: Option<Revision>, alert: &Alert) -> bool {
-    through.is_some_and(|through| alert.turned <= through)
+    through.is_some_and(|through| alert.changed_at <= through)
 }
 
 fn acknowledgement(from: &alert::AlertAcknowledgement) -> v1::Acknowledgement {

@@ -26,7 +26,7 @@ pub fn not_ready(from: &Unready) -> v1::NotReady {
 pub fn cause(from: Cause) -> v1::not_ready::Cause {
     match from {
         Cause::Unreachable => v1::not_ready::Cause::Unreachable,
-        Cause::TurnedAway => v1::not_ready::Cause::TurnedAway,
+        Cause::LoginRefused => v1::not_ready::Cause::TurnedAway,
         Cause::Full => v1::not_ready::Cause::Full,
         Cause::Schema => v1::not_ready::Cause::Schema,
         Cause::Epoch => v1::not_ready::Cause::Epoch,
@@ -37,7 +37,7 @@ pub fn cause(from: Cause) -> v1::not_ready::Cause {
 fn cause_from_wire(wire: i32) -> Option<Cause> {
     match v1::not_ready::Cause::try_from(wire).ok()? {
         v1::not_ready::Cause::Unreachable => Some(Cause::Unreachable),
-        v1::not_ready::Cause::TurnedAway => Some(Cause::TurnedAway),
+        v1::not_ready::Cause::TurnedAway => Some(Cause::LoginRefused),
         v1::not_ready::Cause::Full => Some(Cause::Full),
         v1::not_ready::Cause::Schema => Some(Cause::Schema),
         v1::not_ready::Cause::Epoch => Some(Cause::Epoch),

@@ -102,7 +102,7 @@ async fn session(api: &Api, facts: &MemberFacts, held: &mut RecordRevisions) -> 
                 Some(Down::Records(handed)) => {
                     for signed in handed.records {
                         let statement = signed_record::read(&signed.into())?;
-                        held.insert(statement.said.subject().to_string(), statement.revision.0);
+                        held.insert(statement.body.subject().to_string(), statement.revision.0);
                     }
                 }
                 Some(_) => {}

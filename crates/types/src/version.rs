@@ -56,12 +56,12 @@ pub const SUPPORTED: u32 = RELEASE_0_4;
 /// The last release, as major and minor version. This program refuses to work with an older node or agent.
 pub const LAST_RELEASE: (u32, u32) = (0, 4);
 /// The first cluster version, which predates every release. No node runs a cluster at this version, because it is below
-/// `OLDEST`. It remains as the default when a stored bootstrap command, `Found`, has no version field, and as the
+/// `OLDEST`. It remains as the default when a stored bootstrap command, `Bootstrap`, has no version field, and as the
 /// required version of `RaiseVersion`, which every node must be able to read.
 pub const FIRST: u32 = 1;
 
 // The three versions below predate `OLDEST`, but the code must still check for them. A node's cluster version is 0
-// until the node has applied `Found`. During that time, the node writes the formats that precede these versions.
+// until the node has applied `Bootstrap`. During that time, the node writes the formats that precede these versions.
 
 /// From this version on, a node's snapshot stores the registry's `State` in separately encoded pieces.
 pub const PIECES: u32 = 5;

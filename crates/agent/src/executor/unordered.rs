@@ -89,7 +89,7 @@ impl StepExecutor {
                 return Err(Error::permanent(ADOPTED, "the tenant's database was adopted"));
             }
             let mut proof = Vec::new();
-            for step in [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence] {
+            for step in [Goal::RemoveHbaRules, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence] {
                 tenant_roles::own_nothing_elsewhere(self.hosting.server(), tenant).await?;
                 let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
                     steps::forward(step, &context).await?;

@@ -27,7 +27,7 @@ impl Hosting {
         if !self.supports(goal.as_str()) {
             return Err(no_wal_archive());
         }
-        let admits = matches!(goal, Goal::CreateRoles | Goal::OpenDoors | Goal::ChangeDoors);
+        let admits = matches!(goal, Goal::CreateRoles | Goal::AddHbaRules | Goal::UpdateHbaRules);
         if admits && !tenant.allowlist.is_empty() && self.own().is_none() {
             let why = "an allowlist needs pg_hba.conf, which only the provider can edit on an external server; \
                        use the provider's firewall, or place the tenant on a group that Reeve manages";

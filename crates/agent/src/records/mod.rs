@@ -82,12 +82,12 @@ impl RecordSummary {
     fn of(statement: &Statement) -> RecordSummary {
         RecordSummary {
             revision: statement.revision.0,
-            gone: matches!(statement.said, StatementBody::Gone(_)),
-            tenant_summary: match &statement.said {
+            gone: matches!(statement.body, StatementBody::Gone(_)),
+            tenant_summary: match &statement.body {
                 StatementBody::Hosts(hosted) => Some(TenantSummary::of(hosted)),
                 StatementBody::Group(_) | StatementBody::Gone(_) => None,
             },
-            group: match &statement.said {
+            group: match &statement.body {
                 StatementBody::Hosts(hosted) => Some(hosted.placement.group.clone()),
                 StatementBody::Group(hosted) => Some(hosted.group.name.clone()),
                 StatementBody::Gone(_) => None,
@@ -127,7 +127,7 @@ impl RecordStore {
             };
             match verifier.open_stored(&signed) {
                 Ok((statement, _)) => {
-                    held.insert(statement.said.subject(), RecordSummary::of(&statement));
+                    held.insert(statement.body.subject(), RecordSummary::of(&statement));
                 }
                 Err(error) => {
                     warn!(path = %path.display(), %error, "a record failed verification; requesting it again");
@@ -152,7 +152,7 @@ impl RecordStore {
             return Err(Error::Other(statement.agent.to_string()));
         }
         let _writing = self.writing.lock();
-        let subject = statement.said.subject();
+        let subject = statement.body.subject();
         let revision = statement.revision.0;
         let known = self.held.lock().get(&subject).map(|held| held.revision);
         if known.is_some_and(|known| known >= revision) {
@@ -340,7 +340,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
 /// This function does not check the signatures, so it works even if the certificates have expired.
 pub(crate) fn hosted_slugs(data_dir: &Path) -> io::Result<Vec<(String, TenantId)>> {
     let stored = files(&data_dir.join("records"))?.into_iter();
-    let hosted = stored.filter_map(|(_, signed)| match signed_record::read(&signed?).ok()?.said {
+    let hosted = stored.filter_map(|(_, signed)| match signed_record::read(&signed?).ok()?.body {
         StatementBody::Hosts(tenant) => Some((tenant.slug.to_string(), tenant.id.clone())),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });

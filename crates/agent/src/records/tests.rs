@@ -79,7 +79,7 @@ fn statement(agent: &str, tenant: u64, revision: u64) -> Statement {
         agent: Name::parse(agent).unwrap(),
         revision: Revision(revision),
         at: Stamp(at.as_millis() as u64),
-        said: StatementBody::Gone(TenantId::from_random(tenant)),
+        body: StatementBody::Gone(TenantId::from_random(tenant)),
     }
 }
 
@@ -97,7 +97,7 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
         {credential},"active":"A","a":{sealed},"b":{sealed}}},"legal_hold":false,"created":1}}}}"#,
         TenantId::from_random(tenant)
     );
-    Statement { said: serde_json::from_str(&body).unwrap(), ..statement(AGENT, tenant, revision) }
+    Statement { body: serde_json::from_str(&body).unwrap(), ..statement(AGENT, tenant, revision) }
 }
 
 #[test]

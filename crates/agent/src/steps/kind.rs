@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_name_parses_only_if_an_agent_runs_the_step() {
-        assert_eq!(StepKind::parse("open_doors").unwrap().goal(), Goal::OpenDoors);
+        assert_eq!(StepKind::parse("open_doors").unwrap().goal(), Goal::AddHbaRules);
         for name in ["activate", "Probe", "a_later_step", ""] {
             assert_eq!(StepKind::parse(name).unwrap_err().code(), "UNKNOWN_STEP", "{name}");
         }

@@ -138,17 +138,17 @@ const fn code(goal: Goal) -> Code {
     match goal {
         Goal::CreateRoles => Both(|c| Box::pin(roles::check_and_create(c)), |c| Box::pin(roles::undo_create(c))),
         Goal::CreateDatabase => Both(|c| Box::pin(database::create(c)), |c| Box::pin(database::undo_create(c))),
-        Goal::OpenDoors => Both(|c| Box::pin(hba::open(c)), |c| Box::pin(hba::close(c))),
+        Goal::AddHbaRules => Both(|c| Box::pin(hba::open(c)), |c| Box::pin(hba::close(c))),
         Goal::Migrate => Forward(|c| Box::pin(migrate::migrate(c))),
         Goal::Seed => Forward(|c| Box::pin(migrate::seed(c))),
         Goal::Probe => Forward(|c| Box::pin(probe::probe(c))),
-        Goal::CloseDoors => Both(|c| Box::pin(hba::close(c)), |c| Box::pin(hba::reopen(c))),
+        Goal::RemoveHbaRules => Both(|c| Box::pin(hba::close(c)), |c| Box::pin(hba::reopen(c))),
         Goal::DropDatabase => Forward(|c| Box::pin(database::mark_and_drop(c))),
         Goal::DropRoles => Forward(|c| Box::pin(roles::drop(c))),
         Goal::ProveAbsence => Forward(|c| Box::pin(absence::prove(c))),
         Goal::Audit => Forward(|c| Box::pin(isolation_check::audit(c))),
         // The order for this undo has the allowlist that the tenant had before the change.
-        Goal::ChangeDoors => Both(|c| Box::pin(hba::change(c)), |c| Box::pin(hba::set(c))),
+        Goal::UpdateHbaRules => Both(|c| Box::pin(hba::change(c)), |c| Box::pin(hba::set(c))),
         Goal::PrepareLogin => Both(|c| Box::pin(rotate::prepare(c)), |c| Box::pin(rotate::undo_prepare(c))),
         Goal::RetireLogin => Forward(|c| Box::pin(rotate::retire(c))),
         Goal::TakeBackup => Forward(|c| Box::pin(backup::forward(c))),
@@ -183,7 +183,7 @@ const fn code(goal: Goal) -> Code {
         Goal::ReturnDatabase => Forward(|c| Box::pin(adoption::release(c))),
         Goal::RemoveCopy => Forward(|c| Box::pin(relocate::remove_copy(c))),
         Goal::ChangeSettings => Both(|c| Box::pin(change_settings::forward(c)), |c| Box::pin(change_settings::undo(c))),
-        Goal::Activate | Goal::Release | Goal::KeepDoors | Goal::PublishCredential | Goal::DrainClients
+        Goal::Activate | Goal::Release | Goal::SaveAllowlist | Goal::PublishCredential | Goal::DrainClients
         | Goal::SwitchGroup => InRegistry,
     }
 }

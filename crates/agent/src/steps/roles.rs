@@ -116,7 +116,7 @@ pub(crate) async fn recreate_if_lost(
         (goal, undo),
         (Goal::LoadDatabase | Goal::FreezeWrites | Goal::RetireLogin, false)
             | (Goal::PrepareLogin, _)
-            | (Goal::CloseDoors, true)
+            | (Goal::RemoveHbaRules, true)
     );
     let Some(external) = context.hosting.external().filter(|_| needs_roles) else {
         return Ok(());

@@ -27,7 +27,7 @@ pub(crate) async fn forward(goal: Goal, context: &Context<'_>, may_drop: bool) -
     };
     let found = match foreign_slots::of(server, &server.database(&context.tenant.id)).await {
         // The logins of a deleted tenant must be refused even if PostgreSQL is down. `drop_database` looks again.
-        Err(_) if goal == Goal::CloseDoors => Vec::new(),
+        Err(_) if goal == Goal::RemoveHbaRules => Vec::new(),
         found => found?,
     };
     if !is_replaced && !found.is_empty() {
@@ -47,7 +47,7 @@ pub(crate) async fn forward(goal: Goal, context: &Context<'_>, may_drop: bool) -
 }
 
 fn check(goal: Goal, context: &Context<'_>, found: &[String], may_drop: bool) -> Result<(), Error> {
-    let can_drop = matches!(goal, Goal::CloseDoors | Goal::DropDatabase)
+    let can_drop = matches!(goal, Goal::RemoveHbaRules | Goal::DropDatabase)
         || context.hosting.server().capabilities().has(Capability::Replication);
     let remedy = match (can_drop, may_drop) {
         (true, true) => return Ok(()),

@@ -150,7 +150,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     // The login is disabled.
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     assert!(matches!(fixture.verdict(1).await, Some(Ok(_))), "one failure is not reported");
-    assert!(matches!(fixture.verdict(1).await, Some(Err((Cause::TurnedAway, _)))));
+    assert!(matches!(fixture.verdict(1).await, Some(Err((Cause::LoginRefused, _)))));
     fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "one success clears the failure");
 
@@ -163,7 +163,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     // CONNECT is revoked.
     let database = Ident::of(&id).quoted();
     fixture.run("postgres", format!("REVOKE CONNECT ON DATABASE {database} FROM {database}")).await;
-    assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
+    assert_eq!(fixture.cause().await, Some(Cause::LoginRefused));
     fixture.run("postgres", format!("GRANT CONNECT ON DATABASE {database} TO {database}")).await;
     assert_eq!(fixture.cause().await, None);
 
@@ -179,7 +179,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
     let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
     for _ in 0..3 {
-        assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
+        assert_eq!(fixture.cause().await, Some(Cause::LoginRefused));
     }
     let again = fixture.registry.fetches.load(Ordering::Relaxed);
     assert_eq!(again, fetches + 1, "the password is not fetched for every probe");
@@ -321,7 +321,7 @@ async fn unchanged_tenants_are_rarely_probed_and_a_change_is_noticed_at_once() {
             format!("{text} ").replace(" T_a ", &format!(" {login} ")).replace(" T ", &format!(" {id} "))
         };
         fixture.run("postgres", sql(change)).await;
-        assert_eq!(fixture.cause().await, Some(Cause::TurnedAway), "{change}");
+        assert_eq!(fixture.cause().await, Some(Cause::LoginRefused), "{change}");
         fixture.run("postgres", sql(undo)).await;
         assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "{undo}");
     }

@@ -312,7 +312,7 @@ mod tests {
         };
         let mut operation = v1::Operation {
             steps: vec![
-                step(Goal::OpenDoors, 1, 2),
+                step(Goal::AddHbaRules, 1, 2),
                 step(Goal::FreezeWrites, 2, 3),
                 step(Goal::SwitchGroup, 8, 9),
             ],

@@ -56,7 +56,7 @@ fn statement(at: SystemTime) -> Statement {
         agent: Name::parse("vn-1").unwrap(),
         revision: Revision(7),
         at: Stamp(at.as_millis() as u64),
-        said: StatementBody::Gone(TenantId::from_random(1)),
+        body: StatementBody::Gone(TenantId::from_random(1)),
     }
 }
 

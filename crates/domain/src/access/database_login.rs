@@ -155,7 +155,7 @@ impl Login {
     pub fn is_open(&self, state: &State, now: Stamp) -> bool {
         let has_rights = state.principals.get(&self.owner).is_some_and(|owner| {
             !owner.revoked
-                && owner.anew.is_none_or(|enrolled| enrolled < self.created)
+                && owner.reenrolled_at.is_none_or(|enrolled| enrolled < self.created)
                 && owner.role == self.owner_role
                 && owner.scope.holds(&self.tenant)
         });

@@ -25,8 +25,8 @@ pub struct Principal {
     pub scope: Scope,
     pub revoked: bool,
     /// When the principal enrolled again after being revoked. Certificates issued before then are refused.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub anew: Option<Stamp>,
+    #[serde(rename = "anew", default, skip_serializing_if = "Option::is_none")]
+    pub reenrolled_at: Option<Stamp>,
     pub created: Stamp,
     /// Increases whenever the principal's rights change. Each command records its actor's `rev` at the time of
     /// authorization, and `apply` checks that this `rev` is still current.
@@ -336,13 +336,13 @@ pub(crate) fn agent_principal(state: &State, agent: &Name) -> String {
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);
     let rev = known.map_or(1, |p| p.rev + 1);
-    let reenrolled_at = known.and_then(|p| if p.revoked { Some(at) } else { p.anew });
+    let reenrolled_at = known.and_then(|p| if p.revoked { Some(at) } else { p.reenrolled_at });
     let principal = Principal {
         id: id.to_owned(),
         role,
         scope,
         revoked: false,
-        anew: reenrolled_at,
+        reenrolled_at,
         created: at,
         rev,
         modified: state.revision.next(),

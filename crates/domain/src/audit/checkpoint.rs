@@ -209,13 +209,13 @@ impl Order {
             Order::Request =>
                 Description::new(RELEASE_0_2, "audit.request_checkpoint", on_fleet(ChangeCluster), Effect::Plain),
             Order::CreateKey(key) =>
-                Description::new(RELEASE_0_2, "audit.create_key", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "audit.create_key", Requirement::Controller, Effect::Plain)
                     .detail(move || digest::hex(&key.public)),
             Order::Record(written) =>
-                Description::new(RELEASE_0_2, RECORD_ACTION, Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, RECORD_ACTION, Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{} {}", written.number, digest::hex(&written.hash))),
             Order::Fail { error } =>
-                Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Controller, Effect::Plain)
                     .detail(move || crate::machine::operation::clip_line(error)),
         }
     }

@@ -145,23 +145,23 @@ impl Command {
                     .checked_as("tenant.unhold"),
 
             Command::Create(order) => {
-                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
                 Description::new(RELEASE_0_1, "backup.create", requirement, Effect::Plain)
                     .detail(move || order.operation.to_string())
             }
             Command::Verify(order) => {
                 let name = if order.drill { "backup.drill" } else { "backup.verify" };
-                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
                 Description::new(RELEASE_0_1, name, requirement, Effect::Plain)
                     .detail(move || order.operation.to_string())
             }
             Command::DrillTime(order) => {
-                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
                 Description::new(RELEASE_0_4, "backup.drill", requirement, Effect::Plain)
                     .detail(move || format!("{}, by time", order.operation))
             }
             Command::Expire(order) =>
-                Description::new(RELEASE_0_1, "backup.expire", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_1, "backup.expire", Requirement::Controller, Effect::Plain)
                     .detail(move || order.operation.to_string()),
             Command::Discard(order) =>
                 Description::new(RELEASE_0_1, "backup.discard", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
@@ -221,7 +221,7 @@ impl Command {
                     .detail(move || order.operation.to_string()),
 
             Command::BackfillLocations(_) =>
-                Description::new(RELEASE_0_4, "cluster.backfill_locations", Requirement::Pilot, Effect::Plain),
+                Description::new(RELEASE_0_4, "cluster.backfill_locations", Requirement::Controller, Effect::Plain),
 
             Command::MakeCopy(order) => {
                 let name = if order.mask.is_some() { "tenant.clone_masked" } else { "tenant.clone" };
@@ -252,7 +252,7 @@ impl Command {
                     })
             }
             Command::ExpireCopy(_) =>
-                Description::new(RELEASE_0_2, "tenant.delete", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "tenant.delete", Requirement::Controller, Effect::Plain)
                     .detail(|| "the copy expired".to_owned()),
         }
     }

@@ -56,7 +56,8 @@ pub struct Statement {
     pub revision: Revision,
     /// When the record was made.
     pub at: Stamp,
-    pub said: StatementBody,
+    #[serde(rename = "said")]
+    pub body: StatementBody,
 }
 
 /// The content of a record.
@@ -148,7 +149,7 @@ impl Statement {
     /// it.
     pub fn check(&self) -> Result<(), NumberOutOfRange> {
         let own = [("revision", self.revision.0), ("time", self.at.0)];
-        let body = match &self.said {
+        let body = match &self.body {
             StatementBody::Group(hosting) => [
                 ("epoch", hosting.group.epoch.0),
                 ("group's revision", hosting.group.modified.0),
@@ -299,6 +300,6 @@ pub fn state_to(
         agent: agent.clone(),
         revision,
         at,
-        said: body,
+        body,
     }
 }

@@ -158,7 +158,7 @@ impl Order {
         let forced = |gate: &Gate| if gate.force { "forced" } else { "" }.to_owned();
         match self {
             Order::Renew(order) =>
-                Description::new(RELEASE_0_2, "ca.renew", Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                Description::new(RELEASE_0_2, "ca.renew", Requirement::ControllerOr(ChangeCluster, None), Effect::Plain)
                     .detail(move || if order.root_key.is_some() { "root key stored" } else { "" }.to_owned()),
             Order::Start(_) =>
                 Description::new(RELEASE_0_2, "ca.start_rotation", on_fleet(ChangeCluster), Effect::Plain),

@@ -54,7 +54,7 @@ fn move_target(operation: &Operation) -> Option<&Name> {
 /// Whether a moving tenant has HBA rules on the target group, but is not placed on that group yet.
 fn has_rules_on_target(operation: &Operation) -> bool {
     let step = |goal| operation.step(goal).map(|step| step.state);
-    matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
+    matches!(step(Goal::AddHbaRules), Some(StepState::Open | StepState::Done))
         && step(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
@@ -89,11 +89,11 @@ fn of_tenant<'a>(
     let step = |goal| operation.steps.iter().find(|s| s.goal == goal).map(|s| s.state);
     let has_rules = match operation.kind {
         Kind::Onboard | Kind::Recover => {
-            // An operation that builds a template database also has a `CloseDoors` step, which removes the rules.
-            matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
-                && matches!(step(Goal::CloseDoors), None | Some(StepState::Waiting))
+            // An operation that builds a template database also has a `RemoveHbaRules` step, which removes the rules.
+            matches!(step(Goal::AddHbaRules), Some(StepState::Open | StepState::Done))
+                && matches!(step(Goal::RemoveHbaRules), None | Some(StepState::Waiting))
         }
-        Kind::Offboard => matches!(step(Goal::CloseDoors), Some(StepState::Waiting | StepState::Undoing)),
+        Kind::Offboard => matches!(step(Goal::RemoveHbaRules), Some(StepState::Waiting | StepState::Undoing)),
         _ => true,
     };
     // A deletion changes the tenant's status, and restores it only after its undo has brought the rules back.
@@ -101,7 +101,7 @@ fn of_tenant<'a>(
         admission.blocked |= deletion.status == Some(Status::Suspended);
     }
     if let Some(DesiredChange::Allowlist(wanted)) = &operation.wanted
-        && step(Goal::ChangeDoors) == Some(StepState::Open)
+        && step(Goal::UpdateHbaRules) == Some(StepState::Open)
     {
         admission.allowlist = wanted;
         admission.changing = true;

@@ -96,13 +96,13 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
         crate::cluster::keys::check(state, &entry.command)?;
     }
     match &entry.actor {
-        Actor::Founder if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
-        Actor::Founder => Ok(()),
+        Actor::FirstNode if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
+        Actor::FirstNode => Ok(()),
         _ if !founded => Err(Refusal::Unauthenticated(entry.actor.name().to_owned())),
         _ if entry.policy_rev != state.policy_rev && depends_on_policies(state, &entry.actor) => {
             Err(Refusal::PolicyChanged)
         }
-        Actor::Pilot | Actor::Joiner => Ok(()),
+        Actor::Controller | Actor::Joiner => Ok(()),
         Actor::Principal(id) => match state.principals.get(id) {
             None => Err(Refusal::Unauthenticated(id.clone())),
             Some(p) if p.revoked || p.rev != entry.principal_rev => {
@@ -211,10 +211,10 @@ fn commit(
     if let Some(used) = &entry.seed.approval {
         approval::spend(state, used);
     }
-    let turned = turned(before, state, &change);
-    let record = record(before, state, at, entry, &change, &turned);
+    let other_operations = other_operations(before, state, &change);
+    let record = record(before, state, at, entry, &change, &other_operations);
     let retired = retire(state);
-    let events = events(before, state, entry, &change, &turned);
+    let events = events(before, state, entry, &change, &other_operations);
     Applied {
         revision: state.revision,
         outcome: Ok(given),
@@ -230,7 +230,7 @@ fn record(
     at: Stamp,
     entry: &Entry,
     change: &Change,
-    turned: &[Arc<Operation>],
+    other_operations: &[Arc<Operation>],
 ) -> Record {
     let shard = change.shard();
     let salt = entry.seed.salt;
@@ -266,7 +266,7 @@ fn record(
                 false if has_both => format!("{detail}; {given}"),
                 false => detail,
             };
-            let summary = format!("{summary}{}{approved}", beside(turned));
+            let summary = format!("{summary}{}{approved}", beside(other_operations));
             summary.trim_start_matches("; ").to_owned()
         },
         request_id: entry.request.as_ref().map_or_else(String::new, |k| k.id.as_str().to_owned()),
@@ -311,7 +311,7 @@ fn events(
     state: &State,
     entry: &Entry,
     change: &Change,
-    turned: &[Arc<Operation>],
+    other_operations: &[Arc<Operation>],
 ) -> Vec<Event> {
     let mut events: Vec<_> = change.group.iter().cloned().map(Event::Group).collect();
     for (id, was) in &before.resolved {
@@ -325,7 +325,7 @@ fn events(
     events.extend(change.operation.clone().map(Event::Operation));
     // Skip the operations that are no longer in State. If many operations end together, some of them are archived
     // immediately.
-    for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
+    for operation in other_operations.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
         // A change to tenant A can start the queued deletion of tenant B, and B then stops resolving. The loop above
         // covers only the tenants that the change affects directly, so add the event for B here.
@@ -356,7 +356,7 @@ fn events(
 }
 
 /// The other operations that the change started or ended.
-fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
+fn other_operations(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
     if !before.touches_others {
         return Vec::new();
     }
@@ -368,15 +368,15 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
 }
 
 /// Describes the other operations that a change started or ended, for the audit record.
-fn beside(turned: &[Arc<Operation>]) -> String {
-    let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
+fn beside(other_operations: &[Arc<Operation>]) -> String {
+    let summary = other_operations.iter().take(BESIDE_MAX).map(|operation| match operation.status {
         operation::Status::Undone => format!("; {} not possible", operation.id),
         operation::Status::Undoing => format!("; {} cancelled", operation.id),
         _ => format!("; {} begun", operation.id),
     });
     let mut summary: String = summary.collect();
-    if turned.len() > BESIDE_MAX {
-        summary.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
+    if other_operations.len() > BESIDE_MAX {
+        summary.push_str(&format!("; {} more", other_operations.len() - BESIDE_MAX));
     }
     summary
 }

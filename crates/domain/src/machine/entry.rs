@@ -35,9 +35,11 @@ pub const FORMAT: u16 = 1;
 #[serde(deny_unknown_fields)]
 pub enum Actor {
     /// The first node, before any principal exists.
-    Founder,
+    #[serde(rename = "Founder")]
+    FirstNode,
     /// The leader's controllers.
-    Pilot,
+    #[serde(rename = "Pilot")]
+    Controller,
     /// A caller that presents a join token and has no certificate.
     Joiner,
     /// A principal, by its SPIFFE id.
@@ -48,8 +50,8 @@ impl Actor {
     /// The actor's name in audit records.
     pub fn name(&self) -> &str {
         match self {
-            Actor::Founder => "founder",
-            Actor::Pilot => "pilot",
+            Actor::FirstNode => "founder",
+            Actor::Controller => "pilot",
             Actor::Joiner => "joiner",
             Actor::Principal(id) => id,
         }

@@ -106,7 +106,7 @@ impl Command {
                     .detail(move || order.group.to_string())
             }
             Command::AdvanceEvacuation(order) =>
-                Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Controller, Effect::Plain)
                     .detail(move || order.group.to_string()),
             Command::CancelEvacuation(order) =>
                 Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&order.group))

@@ -105,7 +105,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     // Undoing the `create_database` step drops the database that the move left behind. Load the backup before that
     // step, so that a damaged backup fails the operation while that database is still safe.
     let load = lists::on_primaries(&[(
-        &[Goal::CreateRoles, Goal::LoadDatabase, Goal::CreateDatabase, Goal::OpenDoors],
+        &[Goal::CreateRoles, Goal::LoadDatabase, Goal::CreateDatabase, Goal::AddHbaRules],
         former,
     )]);
     let freeze = lists::on_primaries(&[(&[Goal::FreezeWrites, Goal::CompareBackup], present)]);

@@ -22,7 +22,7 @@ use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// The steps that make an existing database on the server a tenant's database, ready for the checks.
-pub(crate) const ADOPTION: &[Goal] = &[Goal::AdoptDatabase, Goal::OpenDoors];
+pub(crate) const ADOPTION: &[Goal] = &[Goal::AdoptDatabase, Goal::AddHbaRules];
 
 /// The restore of a lost group's server on another group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

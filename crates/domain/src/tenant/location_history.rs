@@ -28,7 +28,7 @@ use crate::values::Name;
 const LINGER_MS: u64 = DAY_MS;
 /// A step with one of these goals brings rows to its group, or removes rows from there.
 const GOALS: [Goal; 5] =
-    [Goal::RemoveCopy, Goal::LoadDatabase, Goal::RestoreServer, Goal::CloseDoors, Goal::DropSideDatabase];
+    [Goal::RemoveCopy, Goal::LoadDatabase, Goal::RestoreServer, Goal::RemoveHbaRules, Goal::DropSideDatabase];
 
 /// The groups that have held each tenant's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -102,7 +102,7 @@ pub(crate) fn record_acceptance(state: &mut State, change: &Change, is_accepted:
 pub fn may_drop(state: &State, operation: &Operation, goal: Goal) -> Option<bool> {
     let is_deletion = operation.kind == operation::Kind::Offboard;
     let looks = match operation.task.as_deref() {
-        _ if is_deletion => matches!(goal, Goal::CloseDoors | Goal::DropDatabase),
+        _ if is_deletion => matches!(goal, Goal::RemoveHbaRules | Goal::DropDatabase),
         Some(Task::Restore(restore)) => {
             restore.purpose == Purpose::Replace && matches!(goal, Goal::LoadDatabase | Goal::SwapDatabase)
         }

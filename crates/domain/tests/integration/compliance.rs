@@ -215,7 +215,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
     world.state.audit_store.members.insert(name("vn-1"), Default::default());
     expect(&world, "database_audit", Passed, "");
     world.say_as(
-        Actor::Pilot,
+        Actor::Controller,
         Command::ReportAlerts(alert::ReportAlerts {
             raised: vec![alert::RaisedAlert {
                 tenant: None,

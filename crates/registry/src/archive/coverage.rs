@@ -16,7 +16,7 @@ pub(super) struct Coverage {
     pub last: u64,
     pub gaps: Gaps,
     /// Revisions that a restore skipped. They never existed, so they do not count as missing.
-    pub leaps: Gaps,
+    pub revision_bumps: Gaps,
 }
 
 /// The stored form of `Coverage`.
@@ -27,8 +27,8 @@ pub(super) struct StoredCoverage {
     layout: u32,
     last: u64,
     gaps: Vec<(u64, u64)>,
-    #[serde(default)]
-    leaps: Vec<(u64, u64)>,
+    #[serde(rename = "leaps", default)]
+    revision_bumps: Vec<(u64, u64)>,
 }
 
 fn first() -> u32 {
@@ -37,7 +37,7 @@ fn first() -> u32 {
 
 impl Default for Coverage {
     fn default() -> Coverage {
-        Coverage { layout: SINGLES, last: 0, gaps: Gaps::default(), leaps: Gaps::default() }
+        Coverage { layout: SINGLES, last: 0, gaps: Gaps::default(), revision_bumps: Gaps::default() }
     }
 }
 
@@ -47,7 +47,7 @@ impl From<StoredCoverage> for Coverage {
             layout: meta.layout,
             last: meta.last,
             gaps: Gaps::from_pairs(meta.gaps),
-            leaps: Gaps::from_pairs(meta.leaps),
+            revision_bumps: Gaps::from_pairs(meta.revision_bumps),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Coverage {
             layout: self.layout,
             last: self.last,
             gaps: self.gaps.to_pairs(),
-            leaps: self.leaps.to_pairs(),
+            revision_bumps: self.revision_bumps.to_pairs(),
         }
     }
 
@@ -77,17 +77,17 @@ impl Coverage {
 
     pub(super) fn miss(&mut self, from: u64, to: u64) {
         self.gaps.add(from, to);
-        self.leave_out_leaps();
+        self.exclude_revision_bumps();
     }
 
-    pub(super) fn leave_out_leaps(&mut self) {
-        for (from, to) in self.leaps.to_pairs() {
+    pub(super) fn exclude_revision_bumps(&mut self) {
+        for (from, to) in self.revision_bumps.to_pairs() {
             self.gaps.remove(from, to);
         }
     }
 
     /// Returns `revision`. If a restore skipped `revision`, returns the first revision after the skipped range instead.
     pub(super) fn real(&self, revision: u64) -> u64 {
-        self.leaps.end_of(revision).map_or(revision, |to| to + 1)
+        self.revision_bumps.end_of(revision).map_or(revision, |to| to + 1)
     }
 }

@@ -251,12 +251,15 @@ impl Archive {
     /// Extends the archive up to the revision of `state`, which comes from a snapshot. Revisions that the archive
     /// lacks become gaps, unless a restore skipped them.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
-        let leaps =
-            state.leaps.iter().map(|revision_bump| (revision_bump.from.0, revision_bump.to.0)).collect();
+        let revision_bumps = state
+            .revision_bumps
+            .iter()
+            .map(|revision_bump| (revision_bump.from.0, revision_bump.to.0))
+            .collect();
         self.shared.version.fetch_max(state.cluster.version, Ordering::SeqCst);
         self.shared.queued.fetch_add(1, Ordering::SeqCst);
         self.shared.reaching.fetch_add(1, Ordering::SeqCst);
-        self.jobs.ask(Job::Reach(state.revision, leaps))
+        self.jobs.ask(Job::Reach(state.revision, revision_bumps))
     }
 
     /// Waits until everything queued so far is on disk.

@@ -228,10 +228,10 @@ impl Worker {
                 written.unwrap_or_else(log_failure);
                 done.send(()).ok();
             }
-            Job::Reach(revision, leaps) => {
+            Job::Reach(revision, revision_bumps) => {
                 written.unwrap_or_else(log_failure);
                 // Record the gaps even if the write failed. Otherwise the archive would report that it is complete.
-                self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
+                self.on_store(|store| store.reach(revision.0, &revision_bumps)).unwrap_or_else(log_failure);
                 // Decrement `reaching` before incrementing `written`. A reader waits until `written` reaches
                 // `queued`, and then expects `reaching` to be up to date.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
@@ -296,7 +296,7 @@ impl Worker {
         let store = open(&self.shared.dir, &self.shared.cipher)?;
         // Continue even if the gaps cannot be written to disk. The new store still has them in memory, and the broken
         // store must not stay in use.
-        store.reach(before.last(), &before.leaps()).unwrap_or_else(log_failure);
+        store.reach(before.last(), &before.revision_bumps()).unwrap_or_else(log_failure);
         self.shared.store.get().ok_or(ArchiveError::Opening)?.store(Arc::new(store));
         Ok(())
     }

@@ -211,7 +211,7 @@ pub(crate) struct Chain {
 
 impl Chain {
     pub(crate) fn new(archive: &Archive, state: &State, shard: Option<&TenantId>) -> Chain {
-        let leaps = state.leaps.iter().filter(|_| shard.is_none());
+        let revision_bumps = state.revision_bumps.iter().filter(|_| shard.is_none());
         Chain {
             archive: archive.clone(),
             shard: shard.cloned(),
@@ -219,7 +219,7 @@ impl Chain {
                 Some(id) => state.heads.get(id.as_str()).map_or(0, |head| head.sequence),
                 None => state.revision.0,
             },
-            skipped: leaps.map(|leap| (leap.from.0, leap.to.0)).collect(),
+            skipped: revision_bumps.map(|bump| (bump.from.0, bump.to.0)).collect(),
         }
     }
 

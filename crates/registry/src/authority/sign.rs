@@ -95,7 +95,7 @@ pub(super) fn issue(
     let ttl = ttl(id.kind());
     // Date the certificate no earlier than the principal's last enrollment, because the registry refuses an older
     // certificate. The enrollment can be later than `now` if it was recorded by a node whose clock is ahead.
-    let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
+    let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.reenrolled_at);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
     let issued = match sign(issuer) {

@@ -118,7 +118,7 @@ fn refused(file: &str, signed: &SignedRecord, why: String) -> RejectedRecord {
     let statement = read(signed).ok();
     RejectedRecord {
         file: file.to_owned(),
-        subject: statement.as_ref().map(|statement| statement.said.subject().to_string()).unwrap_or_default(),
+        subject: statement.as_ref().map(|statement| statement.body.subject().to_string()).unwrap_or_default(),
         revision: statement.map_or(Revision(0), |statement| statement.revision).0,
         why,
     }
@@ -132,7 +132,7 @@ pub fn audit_keys(
 ) -> Result<BTreeMap<TenantId, Sealed>, BackupError> {
     let mut keys = BTreeMap::new();
     for statement in statements {
-        if let StatementBody::Hosts(hosted) = &statement.said
+        if let StatementBody::Hosts(hosted) = &statement.body
             && !keys.contains_key(&hosted.id)
         {
             let key = seal_new_key(root, &format!("audit_key/{}", hosted.id))?;

@@ -171,7 +171,7 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
 /// last record must match the shard's entry in `State::heads`.
 struct ChainVerifier {
     next: Revision,
-    leaps: BTreeMap<Revision, Revision>,
+    revision_bumps: BTreeMap<Revision, Revision>,
     shards: BTreeMap<String, Verifier>,
     heads: BTreeMap<String, Head>,
     last: Revision,
@@ -182,7 +182,11 @@ impl ChainVerifier {
     fn new(state: &State) -> ChainVerifier {
         let mut chains = ChainVerifier {
             next: Revision(1),
-            leaps: state.leaps.iter().map(|revision_bump| (revision_bump.from, revision_bump.to)).collect(),
+            revision_bumps: state
+                .revision_bumps
+                .iter()
+                .map(|revision_bump| (revision_bump.from, revision_bump.to))
+                .collect(),
             shards: BTreeMap::new(),
             heads: state.heads.iter().map(|(shard, head)| (shard.to_string(), *head)).collect(),
             last: state.revision,
@@ -193,7 +197,7 @@ impl ChainVerifier {
     }
 
     fn revision_bump(&mut self) {
-        while let Some(to) = self.leaps.get(&self.next) {
+        while let Some(to) = self.revision_bumps.get(&self.next) {
             self.next = to.next();
         }
     }

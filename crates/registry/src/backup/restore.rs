@@ -66,7 +66,8 @@ pub struct RestoreReport {
     pub open_operations: u64,
     pub admin: String,
     /// The result of merging agents' records, if any were given.
-    pub heard: Option<MergeReport>,
+    #[serde(rename = "heard")]
+    pub merge: Option<MergeReport>,
 }
 
 /// The result of merging agents' records.
@@ -78,7 +79,8 @@ pub struct MergeReport {
     pub refused: Vec<RejectedRecord>,
     /// The number of tenants in the backup that the agents' records do not cover. A tenant is counted only if no
     /// record mentions the tenant and no agent of its group supplied any records.
-    pub unsaid: u64,
+    #[serde(rename = "unsaid")]
+    pub without_records: u64,
 }
 
 /// What the merge did with one tenant or group.
@@ -188,12 +190,12 @@ pub(super) async fn create_node(
         records: inside.records + 1 + restored.verdicts.len() as u64,
         open_operations: (state.open.len() + state.queued.len()) as u64,
         admin: admin.to_string(),
-        heard: order.records.as_ref().map(|_| MergeReport {
+        merge: order.records.as_ref().map(|_| MergeReport {
             files: testimony.files,
             records: testimony.statements.len() as u64,
             verdicts: restored.verdicts.iter().map(|(verdict, _)| MergeVerdict::of(verdict)).collect(),
             refused: testimony.refused,
-            unsaid: restored.unsaid,
+            without_records: restored.without_records,
         }),
     })
 }
@@ -207,7 +209,7 @@ fn restore_state(
     root: &KeyRing,
     testimony: &AgentRecords,
 ) -> Result<RestoredState, BackupError> {
-    let (before, leaps) = (state.revision, state.leaps.clone());
+    let (before, revision_bumps) = (state.revision, state.revision_bumps.clone());
     let command = domain_restore::Restore {
         cluster_id: uuid::Uuid::new_v4().to_string(),
         api_address: order.api_address.clone(),
@@ -223,15 +225,15 @@ fn restore_state(
             testimony.statements.len(),
             testimony.refused.len()
         ),
-        heard: testimony.statements.clone(),
+        agent_records: testimony.statements.clone(),
         audit_keys: audit_keys(&testimony.statements, root)?,
         seed: rand::random(),
     };
     let now = time::now();
     let mut restored =
         domain_restore::restore(state, now, command).map_err(|error| BackupError::Odd(error.to_string()))?;
-    if Mutant::RestoreWithoutLeap.is_planted() {
-        (state.revision, state.leaps) = (before.next(), leaps);
+    if Mutant::RestoreWithoutBump.is_planted() {
+        (state.revision, state.revision_bumps) = (before.next(), revision_bumps);
         restored.applied.revision = state.revision;
         restored.verdicts.clear();
     }

@@ -54,7 +54,7 @@ pub struct BackupSource<'a> {
 /// The header for a backup of this State.
 pub fn header(state: &State, node: u64, now: SystemTime) -> Header {
     let never: u64 =
-        state.leaps.iter().map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0).sum();
+        state.revision_bumps.iter().map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0).sum();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Header {
         format: FORMAT,

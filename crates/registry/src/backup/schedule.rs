@@ -144,7 +144,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
         detail: settings.url.clone(),
         validity: None,
     };
-    let response = policy::propose(node, permit, Command::Witness(witness), TIMEOUT).await;
+    let response = policy::propose(node, permit, Command::AuditOnly(witness), TIMEOUT).await;
     let response = response.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
     response.outcome.map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
 

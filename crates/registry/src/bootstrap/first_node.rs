@@ -120,12 +120,12 @@ pub async fn found(
     let entry = Entry {
         format: FORMAT,
         stamp: Stamp(0),
-        actor: Actor::Founder,
+        actor: Actor::FirstNode,
         principal_rev: 0,
         policy_rev: 0,
         request: None,
         seed: Seed { salt: rand::random(), ..Seed::default() },
-        command: Command::Found(command),
+        command: Command::Bootstrap(command),
     };
     let proposal = ForwardedProposal { entry, caller: Vec::new() };
     let response = consensus.propose(proposal, Instant::now() + TIMEOUT).await?;

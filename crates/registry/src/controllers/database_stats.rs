@@ -60,7 +60,7 @@ impl DatabaseStatsTracker {
         if self.consensus.is_leader() {
             return self.note(measured);
         }
-        let question = LeaderRequest::Measured(measured);
+        let question = LeaderRequest::RecordStats(measured);
         let response = tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &question)).await;
         if let Ok(Err(error)) = response {
             tracing::debug!(%error, "cannot send database statistics to the leader");
@@ -72,10 +72,10 @@ impl DatabaseStatsTracker {
         if self.consensus.is_leader() {
             return self.own(tenant);
         }
-        let question = LeaderRequest::Vitals(tenant.clone());
+        let question = LeaderRequest::DatabaseStats(tenant.clone());
         let response = tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &question)).await;
         match response {
-            Ok(Ok(LeaderResponse::Vitals(stats))) => stats.map(|stats| *stats),
+            Ok(Ok(LeaderResponse::DatabaseStats(stats))) => stats.map(|stats| *stats),
             _ => None,
         }
     }

@@ -79,8 +79,9 @@ impl LivenessTracker {
             return true;
         }
         let response =
-            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::Sight(beat))).await;
-        matches!(response, Ok(Ok(LeaderResponse::Heard)))
+            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::RecordHeartbeat(beat)))
+                .await;
+        matches!(response, Ok(Ok(LeaderResponse::Recorded)))
     }
 
     /// Each agent's last heartbeat. A follower returns its copy. If the copy is stale, the follower first tries to
@@ -139,8 +140,8 @@ impl LivenessTracker {
 
     async fn fetch(&self) {
         let response =
-            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::Sightings)).await;
-        if let Ok(Ok(LeaderResponse::Sightings(seen))) = response {
+            tokio::time::timeout(TIMEOUT, ask_leader(&self.consensus, &LeaderRequest::LastHeartbeats)).await;
+        if let Ok(Ok(LeaderResponse::LastHeartbeats(seen))) = response {
             let LeaderHeartbeats(liveness) = seen.into_iter().collect();
             let mut copy = self.copy.lock();
             (copy.liveness, copy.at) = (liveness, Some(Instant::now()));

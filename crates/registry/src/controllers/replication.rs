@@ -138,7 +138,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     }
     let replication = state.replication.get(name);
     // A group that never had a standby needs no transition, unless the registry was restored from a backup.
-    if replication.is_none() && state.leaps.is_empty() {
+    if replication.is_none() && state.revision_bumps.is_empty() {
         return None;
     }
     let seen = context.replication.view(group)?.seen;

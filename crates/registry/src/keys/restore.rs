@@ -12,7 +12,7 @@ use super::{Error, KeyProvider, KeyRing};
 ///
 /// The agents' records may hold a newer ring than the backup, if the keys were rotated after the backup was taken.
 pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Result<Option<Arc<Ring>>, Error> {
-    let recorded = records.iter().filter_map(|statement| match &statement.said {
+    let recorded = records.iter().filter_map(|statement| match &statement.body {
         StatementBody::Group(hosted) => hosted.key_ring.clone(),
         _ => None,
     });

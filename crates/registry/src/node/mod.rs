@@ -76,14 +76,14 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     };
     let parts = NodeTasks::default();
     let shutdown = parts.calls.stop.clone();
-    let bearer = api::ForwardedCallExecutor::new(ctx.clone(), &config.limits, shutdown.clone());
+    let forwarded_calls = api::ForwardedCallExecutor::new(ctx.clone(), &config.limits, shutdown.clone());
     answers.open(LeaderServices {
         authority: ctx.authority.clone(),
         liveness: ctx.liveness.clone(),
         database_stats: ctx.database_stats.clone(),
         replication: ctx.replication.clone(),
         usage: ctx.usage.clone(),
-        carrier: Arc::new(bearer),
+        forwarded_calls: Arc::new(forwarded_calls),
     });
     let peer_listener =
         serve_peers(config.listen.peer, ctx.clone(), credentials.clone(), parts.peers.clone());

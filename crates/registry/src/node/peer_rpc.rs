@@ -30,24 +30,29 @@ pub enum LeaderRequest {
     /// Sign a certificate.
     Issue(SigningRequest),
     /// Record an agent's heartbeat.
-    Sight(AgentHeartbeat),
+    #[serde(rename = "Sight")]
+    RecordHeartbeat(AgentHeartbeat),
     /// Return each agent's last heartbeat.
-    Sightings,
-    /// Ask an agent a `v1::ProfileQuestion`. `Carried` holds its `v1::ProfileAnswer`.
+    #[serde(rename = "Sightings")]
+    LastHeartbeats,
+    /// Ask an agent a `v1::ProfileQuestion`. `Payload` holds its `v1::ProfileAnswer`.
     Profiles {
         agent: Name,
         #[serde(with = "serde_bytes")]
         question: Vec<u8>,
     },
     /// Handle a call that only the leader can serve.
-    Carry(ForwardedCall),
+    #[serde(rename = "Carry")]
+    Forward(ForwardedCall),
     /// Record an agent's database statistics.
-    Measured(Vec<DatabaseSample>),
+    #[serde(rename = "Measured")]
+    RecordStats(Vec<DatabaseSample>),
     /// Return the latest statistics of a tenant's database.
-    Vitals(TenantId),
+    #[serde(rename = "Vitals")]
+    DatabaseStats(TenantId),
     /// Return whether this member may restart PostgreSQL now. Sent for members of groups that have standbys.
     MayRestart(Name),
-    /// Ask this agent for the replication slots of other programs. `Carried` holds its `v1::ForeignSlots`.
+    /// Ask this agent for the replication slots of other programs. `Payload` holds its `v1::ForeignSlots`.
     Slots(Name),
 }
 
@@ -63,7 +68,8 @@ pub struct ForwardedCall {
     #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
     /// How long the caller waits for the response.
-    pub patience_ms: u64,
+    #[serde(rename = "patience_ms")]
+    pub timeout_ms: u64,
     pub trace_id: String,
     /// The reason that the caller gave for the call. The field is omitted when empty, because older nodes reject
     /// unknown fields.
@@ -79,11 +85,15 @@ pub struct ForwardedCall {
 #[serde(deny_unknown_fields)]
 pub enum LeaderResponse {
     Issued(String),
-    Heard,
-    Sightings(Vec<LastHeartbeat>),
-    Vitals(Option<Box<DatabaseMeasurements>>),
+    #[serde(rename = "Heard")]
+    Recorded,
+    #[serde(rename = "Sightings")]
+    LastHeartbeats(Vec<LastHeartbeat>),
+    #[serde(rename = "Vitals")]
+    DatabaseStats(Option<Box<DatabaseMeasurements>>),
     /// The response to a forwarded call.
-    Carried(#[serde(with = "serde_bytes")] Vec<u8>),
+    #[serde(rename = "Carried")]
+    Payload(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The error of a forwarded call.
     Failed(ForwardedStatus),
     /// The leader refused the request.
@@ -122,7 +132,7 @@ impl From<ForwardedStatus> for Status {
 /// Handles calls that other nodes forward to this one.
 #[tonic::async_trait]
 pub trait ForwardedCallHandler: Send + Sync {
-    async fn carry(&self, call: ForwardedCall) -> LeaderResponse;
+    async fn handle_forwarded(&self, call: ForwardedCall) -> LeaderResponse;
 }
 
 /// An agent's last heartbeat, as the leader sends it to a follower.
@@ -196,7 +206,7 @@ pub struct LeaderServices {
     pub database_stats: DatabaseStatsTracker,
     pub replication: ReplicationTracker,
     pub usage: UsageTracker,
-    pub carrier: Arc<dyn ForwardedCallHandler>,
+    pub forwarded_calls: Arc<dyn ForwardedCallHandler>,
 }
 
 impl PeerRpcHandler {
@@ -220,32 +230,32 @@ impl PeerRpcHandler {
                 Err(error @ IssueError::Refused(_)) => LeaderResponse::Refused(error.to_string()),
                 Err(error) => LeaderResponse::Failed(Status::unavailable(error.to_string()).into()),
             },
-            LeaderRequest::Sight(beat) => {
+            LeaderRequest::RecordHeartbeat(beat) => {
                 services.liveness.note(beat);
-                LeaderResponse::Heard
+                LeaderResponse::Recorded
             }
-            LeaderRequest::Sightings => LeaderResponse::Sightings(seen(&services.liveness.own())),
+            LeaderRequest::LastHeartbeats => LeaderResponse::LastHeartbeats(seen(&services.liveness.own())),
             LeaderRequest::Profiles { agent, question } => {
                 match services.usage.profiles(agent, &question).await {
-                    Some(answer) => LeaderResponse::Carried(answer),
+                    Some(answer) => LeaderResponse::Payload(answer),
                     None => LeaderResponse::Refused("the agent did not answer".to_owned()),
                 }
             }
-            LeaderRequest::Measured(measured) => {
+            LeaderRequest::RecordStats(measured) => {
                 services.database_stats.note(measured);
-                LeaderResponse::Heard
+                LeaderResponse::Recorded
             }
-            LeaderRequest::Vitals(tenant) => {
-                LeaderResponse::Vitals(services.database_stats.own(&tenant).map(Box::new))
+            LeaderRequest::DatabaseStats(tenant) => {
+                LeaderResponse::DatabaseStats(services.database_stats.own(&tenant).map(Box::new))
             }
             LeaderRequest::MayRestart(member) => {
                 LeaderResponse::MayRestart(services.replication.is_next_to_restart(&member))
             }
             LeaderRequest::Slots(agent) => match services.usage.foreign_slots(agent).await {
-                Some(slots) => LeaderResponse::Carried(prost::Message::encode_to_vec(&slots)),
+                Some(slots) => LeaderResponse::Payload(prost::Message::encode_to_vec(&slots)),
                 None => LeaderResponse::Refused("the agent did not answer".to_owned()),
             },
-            LeaderRequest::Carry(call) => services.carrier.carry(call).await,
+            LeaderRequest::Forward(call) => services.forwarded_calls.handle_forwarded(call).await,
         }
     }
 }
@@ -360,20 +370,20 @@ mod tests {
         };
         let questions = [
             LeaderRequest::Issue(serde_json::from_str(order).unwrap()),
-            LeaderRequest::Sight(beat),
-            LeaderRequest::Sightings,
+            LeaderRequest::RecordHeartbeat(beat),
+            LeaderRequest::LastHeartbeats,
             LeaderRequest::Profiles { agent: agent.clone(), question: vec![1, 2] },
-            LeaderRequest::Carry(ForwardedCall {
+            LeaderRequest::Forward(ForwardedCall {
                 rpc: "/reeve.v1.ClusterService/RemoveNode".to_owned(),
                 caller: vec![1, 2],
                 message: vec![3, 4],
-                patience_ms: 5,
+                timeout_ms: 5,
                 trace_id: "4bf92f3577b34da6a3ce929d0e0e4736".to_owned(),
                 reason: String::new(),
                 accepted: String::new(),
             }),
-            LeaderRequest::Measured(vec![measured]),
-            LeaderRequest::Vitals(TenantId::from_random(1)),
+            LeaderRequest::RecordStats(vec![measured]),
+            LeaderRequest::DatabaseStats(TenantId::from_random(1)),
             LeaderRequest::MayRestart(agent.clone()),
             LeaderRequest::Slots(agent.clone()),
         ];
@@ -387,16 +397,16 @@ mod tests {
         };
         let replies = [
             LeaderResponse::Issued("chain".to_owned()),
-            LeaderResponse::Heard,
-            LeaderResponse::Sightings(vec![seen]),
-            LeaderResponse::Vitals(Some(Box::new(stats))),
-            LeaderResponse::Carried(vec![1, 2]),
+            LeaderResponse::Recorded,
+            LeaderResponse::LastHeartbeats(vec![seen]),
+            LeaderResponse::DatabaseStats(Some(Box::new(stats))),
+            LeaderResponse::Payload(vec![1, 2]),
             LeaderResponse::Failed(
                 Status::with_details(Code::NotFound, "no node 9", vec![3, 4].into()).into(),
             ),
             LeaderResponse::Refused("no".to_owned()),
             LeaderResponse::MayRestart(true),
-            LeaderResponse::Reviewed(vec![5, 6], Box::new(LeaderResponse::Carried(vec![1, 2]))),
+            LeaderResponse::Reviewed(vec![5, 6], Box::new(LeaderResponse::Payload(vec![1, 2]))),
         ];
         keep("question.v1", &questions);
         keep("reply.v1", &replies);

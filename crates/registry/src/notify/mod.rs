@@ -147,7 +147,7 @@ async fn round(
             Err(failure) => return Err(failure),
         }
     }
-    let command = Command::NoteTold(MarkDelivered { through });
+    let command = Command::MarkDelivered(MarkDelivered { through });
     let committed = policy::propose(node, permit, command, TIMEOUT).await;
     let committed = committed.map_err(|error| DeliveryError::Unsaid(error.to_string()))?;
     committed.outcome.map_err(|refusal| DeliveryError::Unsaid(refusal.to_string()))?;
@@ -158,7 +158,7 @@ async fn round(
 /// when each notification has been accepted or skipped.
 #[derive(Debug, Default)]
 struct DeliveryProgress {
-    turned: Revision,
+    changed_at: Revision,
     taken: BTreeSet<AlertId>,
     /// How often the receiver has rejected each notification's content.
     refused: BTreeMap<AlertId, u32>,
@@ -167,8 +167,8 @@ struct DeliveryProgress {
 impl DeliveryProgress {
     /// Whether this notification needs no more attempts: it was accepted, or rejected `REFUSALS_MAX` times.
     fn is_settled(&mut self, alert: &Alert) -> bool {
-        if self.turned != alert.turned {
-            *self = DeliveryProgress { turned: alert.turned, ..DeliveryProgress::default() };
+        if self.changed_at != alert.changed_at {
+            *self = DeliveryProgress { changed_at: alert.changed_at, ..DeliveryProgress::default() };
         }
         let refused = self.refused.get(&alert.id);
         self.taken.contains(&alert.id) || refused.is_some_and(|times| *times >= REFUSALS_MAX)
@@ -200,11 +200,11 @@ impl DeliveryProgress {
 /// alert was sent and then resolved before tracking began, the webhook might never receive the resolution.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     let pending = alert::undelivered(state);
-    let first = pending.first()?.turned;
-    if state.alerts_told.is_none() {
+    let first = pending.first()?.changed_at;
+    if state.alerts_delivered.is_none() {
         return Some((Revision(first.0.saturating_sub(1)), Vec::new()));
     }
-    let together = pending.into_iter().take_while(|alert| alert.turned == first);
+    let together = pending.into_iter().take_while(|alert| alert.changed_at == first);
     Some((first, together.collect()))
 }
 

@@ -116,8 +116,8 @@ fn state_changes_are_delivered_in_order_including_resolutions() {
     alert::mark_delivered(&mut state, MarkDelivered { through: before }).unwrap();
     report(&mut state, Vec::new(), vec![raised(1).id(), raised(2).id()]);
     let mut delivered = Vec::new();
-    while let Some((through, turned)) = next(&state) {
-        delivered.push(turned.iter().map(|alert| alert.subject.clone()).collect::<Vec<_>>());
+    while let Some((through, alerts)) = next(&state) {
+        delivered.push(alerts.iter().map(|alert| alert.subject.clone()).collect::<Vec<_>>());
         alert::mark_delivered(&mut state, MarkDelivered { through }).unwrap();
     }
     let mut together = delivered.pop().unwrap();
@@ -148,7 +148,7 @@ fn a_notification_is_skipped_only_after_its_content_is_rejected_repeatedly() {
     assert!([first, second, third].iter().all(|alert| unwanted.is_settled(alert)));
     // When the same alert changes state again, that is a new notification.
     let mut again = first.clone();
-    again.turned = Revision(99);
+    again.changed_at = Revision(99);
     assert!(!unwanted.is_settled(&again) && !unwanted.was_refused(&again, bad));
 }
 

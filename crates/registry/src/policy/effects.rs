@@ -73,7 +73,7 @@ impl Effects {
     fn resolve(&mut self, state: &State, effect: Effect<'_>) {
         match effect {
             Effect::Plain => {}
-            Effect::FleetAlso(action) => {
+            Effect::FleetAndAction(action) => {
                 self.on_fleet(self.action);
                 self.on_fleet(action);
             }

@@ -101,7 +101,7 @@ impl Need {
                 minutes => format!(" for {minutes} min"),
             };
         }
-        if matches!(command, Command::Witness(record) if record.action == approval::READ_ERRORS) {
+        if matches!(command, Command::AuditOnly(record) if record.action == approval::READ_ERRORS) {
             words += " (only its errors, which may quote rows)";
         }
         if matches!(command, Command::DeleteTenant(order) if order.skip_backup) {
@@ -315,7 +315,7 @@ fn evaluate(
             && matches!(command, Command::Migration(migration::Order::BuildTemplate(_)));
         need.requester_since = match state.identities.tokens.contains_key(&principal.id) {
             true => Some(principal.created),
-            false => principal.anew,
+            false => principal.reenrolled_at,
         };
     }
     // A push takes several calls, but needs only one approval.

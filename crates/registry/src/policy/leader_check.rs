@@ -75,13 +75,13 @@ pub fn read_caller(bytes: &[u8]) -> Result<Caller, Refusal> {
 /// Whether a permit matches this command's action and tenant.
 pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
     match command.describe().requirement {
-        Requirement::Founding | Requirement::Never => false,
-        Requirement::Pilot => permit.actor == Actor::Pilot,
+        Requirement::FirstNode | Requirement::Never => false,
+        Requirement::Controller => permit.actor == Actor::Controller,
         Requirement::Token => permit.action == Action::Join,
-        Requirement::Provider => permit.action == Action::Join || permit.actor == Actor::Pilot,
+        Requirement::Provider => permit.action == Action::Join || permit.actor == Actor::Controller,
         Requirement::Action(action, tenant) => permit.action == action && permit.tenant.as_ref() == tenant,
-        Requirement::PilotOr(action, tenant) => {
-            permit.actor == Actor::Pilot || (permit.action == action && permit.tenant.as_ref() == tenant)
+        Requirement::ControllerOr(action, tenant) => {
+            permit.actor == Actor::Controller || (permit.action == action && permit.tenant.as_ref() == tenant)
         }
         Requirement::ActionOrNode(action, node) => {
             let is_own = permit.caller.as_ref().is_some_and(|caller| is_node(caller, node));
@@ -124,14 +124,14 @@ impl LeaderCheck {
             checked.map_err(|_| Refusal::PrincipalRevoked(id.clone()))?;
         }
         match (&entry.actor, requirement) {
-            // `Founder` needs no check here, because the state machine accepts it only before any principal exists.
-            (Actor::Founder, Requirement::Founding)
-            | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
+            // `FirstNode` needs no check here, because the state machine accepts it only before any principal exists.
+            (Actor::FirstNode, Requirement::FirstNode)
+            | (Actor::Controller, Requirement::Controller | Requirement::ControllerOr(..)) => Ok(()),
             (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),
-            (Actor::Joiner | Actor::Pilot, Requirement::Provider) => Ok(()),
+            (Actor::Joiner | Actor::Controller, Requirement::Provider) => Ok(()),
             (
                 Actor::Principal(id),
-                Requirement::Action(action, tenant) | Requirement::PilotOr(action, tenant),
+                Requirement::Action(action, tenant) | Requirement::ControllerOr(action, tenant),
             ) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 decided(id, decide(state, &caller, action, tenant))
@@ -177,7 +177,7 @@ impl LeaderCheck {
 fn check_policies(state: &State, id: &str, proposal: &ForwardedProposal) -> Result<(), Refusal> {
     let tenant = match proposal.entry.command.describe().requirement {
         Requirement::Action(Action::KnowSelf, _) | Requirement::Certificate => return Ok(()),
-        Requirement::Action(_, tenant) | Requirement::PilotOr(_, tenant) => tenant,
+        Requirement::Action(_, tenant) | Requirement::ControllerOr(_, tenant) => tenant,
         _ => None,
     };
     let seen = unpack(id, proposal)?;

@@ -107,7 +107,7 @@ pub fn authorize_role<'a>(
     let Some(principal) = state.principals.get(&**caller.id()) else {
         return Err(Denied::Unknown(caller.id().to_string()));
     };
-    if principal.revoked || principal.anew.is_some_and(|then| caller.is_from_before(then)) {
+    if principal.revoked || principal.reenrolled_at.is_some_and(|then| caller.is_from_before(then)) {
         return Err(Denied::Revoked(principal.id.clone()));
     }
     let may_request = role::may_request(principal.role, action);
@@ -275,7 +275,7 @@ pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable
         return Err(Unavailable::NoLeader);
     }
     Ok(Permit {
-        actor: Actor::Pilot,
+        actor: Actor::Controller,
         principal_rev: 0,
         policy_rev: view.state().policy_rev,
         action: Action::CancelOperation,

@@ -183,7 +183,7 @@ fn permit(state: &State, role: Role, action: Action) -> Permit {
 }
 
 fn credential_read(tenant: &TenantId) -> Command {
-    Command::Witness(AuditOnly {
+    Command::AuditOnly(AuditOnly {
         action: CREDENTIAL_READ.into(),
         resource: AuditResource::Tenant(tenant.clone()),
         tenant: Some(tenant.clone()),
@@ -225,7 +225,7 @@ fn the_leader_requires_the_actor_to_be_the_authenticated_caller() {
 fn actors_that_are_not_principals_cannot_propose_a_principals_commands() {
     let state = state();
     let joiner = for_joiner(&state, &Caller::new(None, None, "10.0.0.9:1".parse().unwrap()));
-    for actor in [Actor::Pilot, Actor::Founder, Actor::Joiner] {
+    for actor in [Actor::Controller, Actor::FirstNode, Actor::Joiner] {
         for command in [fence(), credential_read(&TenantId::from_random(1))] {
             let mut posed = proposal(&joiner, command);
             posed.entry.actor = actor.clone();
@@ -261,7 +261,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
             external: false,
         })
     };
-    let record = Command::Witness(AuditOnly {
+    let record = Command::AuditOnly(AuditOnly {
         action: super::ADMIN_RECOVER.into(),
         resource: AuditResource::Principal("ann".into()),
         tenant: None,

@@ -189,7 +189,7 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         policy::propose(node, permit.clone(), command, left).await?.outcome?;
         Ok(())
     };
-    propose(Command::Witness(AuditOnly {
+    propose(Command::AuditOnly(AuditOnly {
         action: ADMIN_RECOVER.to_owned(),
         resource: AuditResource::Principal(principal),
         tenant: None,

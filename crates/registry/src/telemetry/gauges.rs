@@ -222,7 +222,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.alerts.show(alerts(state));
     metrics.audit_stores.update(state, now);
     metrics.webhooks.update(state, &node.webhooks, leads_since.is_some(), now);
-    let undelivered_count = state.alerts_told.map_or(0, |_| alert::undelivered(state).len());
+    let undelivered_count = state.alerts_delivered.map_or(0, |_| alert::undelivered(state).len());
     metrics.alerts_untold.set(undelivered_count as i64);
     let (operations, oldest) = operations(state, now);
     metrics.operations.show(operations);

@@ -41,7 +41,7 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
 fn acked_write(seen: &RegisterEvent) -> Option<(u64, u64)> {
     match &seen.answer {
         Completion::Known {
-            said: OpResult::Done { revision } | OpResult::Value { changed: revision, .. },
+            response: OpResult::Done { revision } | OpResult::Value { changed: revision, .. },
             at_ns,
         } => Some((*at_ns, *revision)),
         _ => None,
@@ -61,7 +61,7 @@ mod tests {
             key: "a".to_owned(),
             op: Op::Write(String::new()),
             asked_ns: 0,
-            answer: Completion::Known { said: response, at_ns: 100 },
+            answer: Completion::Known { response, at_ns: 100 },
         }];
         let glance = |age_ns, revision, is_flagged| LocalRead {
             node: 1,

@@ -51,7 +51,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
 /// Returns the event as a `Change` if it is a client's acknowledged write. The registers' initial values do not count.
 fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
     match &seen.answer {
-        Completion::Known { said: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {
+        Completion::Known { response: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {
             Some(Change { seen, asked_ns: seen.asked_ns, acked_ns: *at_ns, revision: *revision })
         }
         _ => None,
@@ -70,7 +70,7 @@ mod tests {
             key: key.to_owned(),
             op: Op::Write(String::new()),
             asked_ns,
-            answer: Completion::Known { said: response, at_ns },
+            answer: Completion::Known { response, at_ns },
         }
     }
 

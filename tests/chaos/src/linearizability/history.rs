@@ -4,19 +4,20 @@ use serde::{Deserialize, Serialize};
 
 /// One operation of one client. All times are from one monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event<Op, Said> {
+pub struct Event<Op, Response> {
     pub client: usize,
     pub key: String,
     pub op: Op,
     pub asked_ns: u64,
-    pub answer: Completion<Said>,
+    pub answer: Completion<Response>,
 }
 
 /// The operation's outcome, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Completion<Said> {
+pub enum Completion<Response> {
     Known {
-        said: Said,
+        #[serde(rename = "said")]
+        response: Response,
         at_ns: u64,
     },
     /// The operation may have taken effect at any time after it began, or never.
@@ -25,10 +26,10 @@ pub enum Completion<Said> {
     Failed,
 }
 
-impl<Op, Said> Event<Op, Said> {
-    pub fn response(&self) -> Option<&Said> {
+impl<Op, Response> Event<Op, Response> {
+    pub fn response(&self) -> Option<&Response> {
         match &self.answer {
-            Completion::Known { said: response, .. } => Some(response),
+            Completion::Known { response, .. } => Some(response),
             Completion::Unknown | Completion::Failed => None,
         }
     }
@@ -43,7 +44,9 @@ impl<Op, Said> Event<Op, Said> {
 }
 
 /// Serializes one event per line, so that a history can be checked again later.
-pub fn to_lines<Op: Serialize, Said: Serialize>(events: &[Event<Op, Said>]) -> serde_json::Result<String> {
+pub fn to_lines<Op: Serialize, Response: Serialize>(
+    events: &[Event<Op, Response>],
+) -> serde_json::Result<String> {
     let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
     Ok(lines.join("\n"))
 }

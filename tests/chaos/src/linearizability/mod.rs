@@ -22,13 +22,13 @@ pub use wgl::{Verdict, check};
 pub trait Model {
     type State: Clone + Debug + Default + Eq + Hash;
     type Op: Clone + Debug;
-    type Said: Clone + Debug;
+    type Response: Clone + Debug;
 
     /// Returns the state after `op`, or `None` if `op` cannot produce `response` in `state`.
     ///
     /// If the operation's outcome is unknown, `response` is `None` and the model treats the operation as applied.
-    fn step(state: &Self::State, op: &Self::Op, response: Option<&Self::Said>) -> Option<Self::State>;
+    fn step(state: &Self::State, op: &Self::Op, response: Option<&Self::Response>) -> Option<Self::State>;
 }
 
 /// An event of this model.
-pub type EventOf<M> = Event<<M as Model>::Op, <M as Model>::Said>;
+pub type EventOf<M> = Event<<M as Model>::Op, <M as Model>::Response>;

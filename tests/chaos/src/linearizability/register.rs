@@ -59,7 +59,7 @@ impl RegisterState {
 impl Model for Register {
     type State = RegisterState;
     type Op = Op;
-    type Said = OpResult;
+    type Response = OpResult;
 
     fn step(held: &RegisterState, op: &Op, response: Option<&OpResult>) -> Option<RegisterState> {
         match (op, response) {

@@ -10,7 +10,7 @@ use super::{Completion, Event, Verdict, brute_force, check};
 type RegisterEvent = Event<Op, OpResult>;
 
 fn event(client: usize, op: Op, asked_ns: u64, response: OpResult, at_ns: u64) -> RegisterEvent {
-    Event { client, key: "cho-ray".into(), op, asked_ns, answer: Completion::Known { said: response, at_ns } }
+    Event { client, key: "cho-ray".into(), op, asked_ns, answer: Completion::Known { response, at_ns } }
 }
 
 fn write(client: usize, value: &str, asked_ns: u64, revision: u64, at_ns: u64) -> RegisterEvent {
@@ -133,7 +133,7 @@ fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
     let responses: Vec<OpResult> = events.iter().filter_map(|event| event.response().cloned()).collect();
     let at = chance.random_range(0..events.len());
     let event = &mut events[at];
-    let Completion::Known { said: now, at_ns } = &mut event.answer else {
+    let Completion::Known { response: now, at_ns } = &mut event.answer else {
         return;
     };
     match chance.random_range(0..3) {
@@ -192,7 +192,7 @@ mod long {
             .iter()
             .rposition(|event| matches!(event.response(), Some(OpResult::Value { .. })))
             .unwrap();
-        let Completion::Known { said: response, .. } = &mut events[lied].answer else { unreachable!() };
+        let Completion::Known { response, .. } = &mut events[lied].answer else { unreachable!() };
         *response = OpResult::Value { value: "never written".into(), changed: 3 };
         let Verdict::Not(found) = check::<Register>(&events) else {
             panic!("the corrupted history was accepted")

@@ -202,7 +202,7 @@ impl<'a, M: Model> Search<'a, M> {
             let ms = |ns: u64| ns as f64 / 1e6;
             let (started, op, client) = (ms(event.asked_ns), &event.op, event.client);
             match &event.answer {
-                Completion::Known { said: response, at_ns } => {
+                Completion::Known { response, at_ns } => {
                     format!("{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}", ms(*at_ns))
                 }
                 _ => format!("{started:9.3} ms onward  client {client}: {op:?} → unknown outcome"),

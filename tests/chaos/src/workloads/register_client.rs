@@ -129,7 +129,7 @@ pub(crate) fn note(
     response: Option<OpResult>,
 ) {
     let answer = match response {
-        Some(response) => Completion::Known { said: response, at_ns: now(began) },
+        Some(response) => Completion::Known { response, at_ns: now(began) },
         None => Completion::Unknown,
     };
     seen.lock().push(Event { client, key: key.to_owned(), op, asked_ns, answer });

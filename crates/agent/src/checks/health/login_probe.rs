@@ -139,8 +139,8 @@ pub(super) fn cause(error: &Error) -> (Cause, String) {
         "53300" => Cause::Full,
         "RESTORE_LOST" => Cause::Schema,
         // The database does not exist or accepts no connections, or the role lacks CONNECT.
-        "3D000" | "55000" | "42501" | "TENANT_LOST" => Cause::TurnedAway,
-        code if code.starts_with("28") => Cause::TurnedAway,
+        "3D000" | "55000" | "42501" | "TENANT_LOST" => Cause::LoginRefused,
+        code if code.starts_with("28") => Cause::LoginRefused,
         _ => Cause::Unreachable,
     };
     (cause, format!("{code}: {error}"))
@@ -155,7 +155,7 @@ mod tests {
         let of = |code| cause(&Error::permanent(code, "no")).0;
         assert_eq!(of("53300"), Cause::Full);
         for code in ["28000", "28P01", "3D000", "42501", "55000"] {
-            assert_eq!(of(code), Cause::TurnedAway, "{code}");
+            assert_eq!(of(code), Cause::LoginRefused, "{code}");
         }
         for code in ["CONNECTION", "TIMEOUT", "57P03", "XX000"] {
             assert_eq!(of(code), Cause::Unreachable, "{code}");

@@ -523,7 +523,7 @@ mod tests {
     #[test]
     fn a_tenant_is_down_after_two_failures_and_up_after_one_success() {
         let mut health = DatabaseHealth::default();
-        let failure = || Err((Cause::TurnedAway, "28P01".to_owned()));
+        let failure = || Err((Cause::LoginRefused, "28P01".to_owned()));
         let success =
             || Ok(login_probe::LoginSuccess { took: Duration::from_millis(12), schema_version: Some(6) });
         health.note(failure());
@@ -538,7 +538,7 @@ mod tests {
             "a failure must not renew the old verdict"
         );
         health.note(failure());
-        assert_eq!(health.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
+        assert_eq!(health.verdict, Some(Err((Cause::LoginRefused, "28P01".to_owned()))));
         assert_eq!(health.stats.tried_ms, None);
         health.note(success());
         assert_eq!(health.verdict, Some(Ok(Some(6))));

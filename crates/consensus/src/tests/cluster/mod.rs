@@ -163,7 +163,7 @@ fn sealed() -> Sealed {
 
 pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> ForwardedProposal {
     let request = request.map(|id| Key { id: RequestId::parse(id).unwrap(), hash: [0; 32] });
-    let policy_rev = u64::from(actor != Actor::Founder);
+    let policy_rev = u64::from(actor != Actor::FirstNode);
     let entry = Entry {
         format: FORMAT,
         stamp: Stamp(0),
@@ -179,7 +179,7 @@ pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> Fo
 
 /// The command that bootstraps a cluster of one node.
 pub(super) fn founding(peer_address: &str) -> Command {
-    Command::Found(BootstrapCluster {
+    Command::Bootstrap(BootstrapCluster {
         cluster: name("test"),
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
@@ -214,7 +214,7 @@ impl Cluster {
         let address = cluster.addresses[&1].to_string();
         cluster.nodes[&1].consensus.initialize(&address).await.unwrap();
         let found = founding(&address);
-        let response = cluster.say(1, entry(Actor::Founder, None, found)).await;
+        let response = cluster.say(1, entry(Actor::FirstNode, None, found)).await;
         assert_eq!(response.outcome, Ok(Answer::Done));
         cluster
     }
@@ -262,7 +262,7 @@ impl Cluster {
             former: None,
             external: false,
         });
-        self.say(1, entry(Actor::Pilot, None, mint)).await.outcome.unwrap();
+        self.say(1, entry(Actor::Controller, None, mint)).await.outcome.unwrap();
         let redeem = Command::RedeemToken(RedeemToken {
             id: token,
             secret_hash: [1; 32],
@@ -366,7 +366,7 @@ impl Cluster {
 
     pub(super) async fn region(&self, via: u64, text: &str, request: Option<&str>) -> Committed {
         let region = Region { name: name(text), display_name: String::new() };
-        self.say(via, entry(Actor::Pilot, request, Command::CreateRegion(region))).await
+        self.say(via, entry(Actor::Controller, request, Command::CreateRegion(region))).await
     }
 
     pub(super) async fn wait_until(&self, id: u64, holds: impl Fn(&Consensus) -> bool) {

@@ -43,7 +43,7 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     };
     cluster.wait_until(1, is_of(2)).await;
     let removal = Command::RemoveNode { node: NodeId(REMOVED) };
-    let struck = cluster.say(1, entry(Actor::Pilot, None, removal)).await;
+    let struck = cluster.say(1, entry(Actor::Controller, None, removal)).await;
     struck.outcome.unwrap();
     cluster.wait_until(1, is_of(1)).await;
     cluster.kill(REMOVED).await;

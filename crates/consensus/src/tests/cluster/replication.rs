@@ -34,7 +34,7 @@ async fn the_leader_checks_policy_again() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = reeve_domain::group::Region { name: name("vn"), display_name: String::new() };
-    let mut proposal = entry(Actor::Pilot, None, Command::CreateRegion(region));
+    let mut proposal = entry(Actor::Controller, None, Command::CreateRegion(region));
     proposal.caller = b"nobody".to_vec();
     let response = cluster.say(follower, proposal).await;
     assert_eq!(response.outcome, Err(Refusal::Unauthenticated("nobody".into())));
@@ -89,7 +89,7 @@ async fn without_a_quorum_reads_are_flagged_stale_and_writes_fail() {
     let node = &cluster.nodes[&3].consensus;
     let deadline = tokio::time::Instant::now() + Duration::from_millis(700);
     let region = reeve_domain::group::Region { name: name("eu"), display_name: String::new() };
-    let refused = node.propose(entry(Actor::Pilot, None, Command::CreateRegion(region)), deadline).await;
+    let refused = node.propose(entry(Actor::Controller, None, Command::CreateRegion(region)), deadline).await;
     assert_eq!(refused, Err(Unavailable::NoLeader));
     let linear = node.read(ReadConsistency::Linearizable, deadline + Duration::from_millis(100)).await;
     assert_eq!(linear.err(), Some(Unavailable::NoLeader));
@@ -151,7 +151,7 @@ async fn concurrent_removals_leave_at_least_one_node() {
         let permit = node.removal_permit(soon()).await.ok()?;
         may_leave(&node.voters_now(), id, true).ok()?;
         let node_id = reeve_domain::NodeId(id);
-        let order = entry(Actor::Pilot, None, Command::RemoveNode { node: node_id });
+        let order = entry(Actor::Controller, None, Command::RemoveNode { node: node_id });
         let left = node.propose_with_permit(&permit, order, soon()).await.ok()?;
         left.outcome.ok()
     };
@@ -172,7 +172,7 @@ async fn a_removal_permit_waits_until_the_previous_removal_has_finished() {
     let gone = [1, 2].into_iter().find(|id| *id != leader).unwrap();
     let permit = node.removal_permit(soon()).await.unwrap();
     let order = Command::RemoveNode { node: reeve_domain::NodeId(gone) };
-    let struck = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
+    let struck = node.propose_with_permit(&permit, entry(Actor::Controller, None, order), soon());
     struck.await.unwrap().outcome.unwrap();
     drop(permit);
     let _permit = node.removal_permit(soon()).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_removal_permit_is_invalid_after_a_leader_change() {
     node.transfer_leader(node.transfer_target().unwrap()).await.unwrap();
     cluster.wait_until(first, |node| !node.is_leader()).await;
     let order = Command::RemoveNode { node: reeve_domain::NodeId(first) };
-    let refused = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
+    let refused = node.propose_with_permit(&permit, entry(Actor::Controller, None, order), soon());
     assert_eq!(refused.await, Err(Unavailable::NoLeader));
     assert_eq!(
         node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500)).await.err(),
@@ -320,7 +320,7 @@ async fn the_size_limit_applies_to_each_entry_and_not_to_a_batch() {
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = |text: &str, bytes: usize| {
         let region = reeve_domain::group::Region { name: name(text), display_name: "x".repeat(bytes) };
-        entry(Actor::Pilot, None, Command::CreateRegion(region))
+        entry(Actor::Controller, None, Command::CreateRegion(region))
     };
     let refused = cluster.say(follower, region("huge", 2 << 20)).await;
     assert!(matches!(refused.outcome, Err(Refusal::BadField { .. })), "{refused:?}");

@@ -74,7 +74,7 @@ async fn write(world: &SimCluster, number: u64, sequence: u64) {
 /// Proposes a command through a random node. Returns `None` if the outcome is unknown.
 pub async fn say(world: &SimCluster, command: Command, request: &str) -> Option<(u64, Committed)> {
     let node = pick(&world.running())?;
-    let proposal = entry(Actor::Pilot, Some(request), command);
+    let proposal = entry(Actor::Controller, Some(request), command);
     let limit = Duration::from_millis(drawn(300..4_000));
     let oracle = world.oracle().clone();
     let response: Option<Result<Committed, Unavailable>> = world

@@ -31,7 +31,7 @@ pub async fn found(world: &SimCluster) -> bool {
     let founded = world
         .at(1, |consensus| async move {
             let initialized = consensus.initialize("simulated:1").await;
-            let order = entry(reeve_domain::Actor::Founder, Some("found"), founding("simulated:1"));
+            let order = entry(reeve_domain::Actor::FirstNode, Some("found"), founding("simulated:1"));
             initialized.is_ok() && consensus.propose(order, now() + FOUNDING).await.is_ok()
         })
         .await;

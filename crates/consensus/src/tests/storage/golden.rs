@@ -47,7 +47,7 @@ fn command() -> reeve_domain::Entry {
     reeve_domain::Entry {
         format: FORMAT,
         stamp: Stamp(1_700_000_000_000),
-        actor: Actor::Pilot,
+        actor: Actor::Controller,
         principal_rev: 0,
         policy_rev: 1,
         request: None,

@@ -59,7 +59,7 @@ fn later<T: Serialize>(format: u16, command: T) -> Vec<u8> {
     let entry = LaterEntry {
         format,
         stamp: 1,
-        actor: Actor::Pilot,
+        actor: Actor::Controller,
         principal_rev: 0,
         policy_rev: 0,
         request: None,

@@ -215,7 +215,7 @@ async fn a_command_of_a_later_format_stops_the_node() {
     let mut later = reeve_domain::Entry {
         format: reeve_domain::machine::entry::FORMAT,
         stamp: Stamp(1),
-        actor: Actor::Pilot,
+        actor: Actor::Controller,
         principal_rev: 0,
         policy_rev: 0,
         request: None,

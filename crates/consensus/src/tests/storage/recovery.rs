@@ -51,7 +51,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
 
 /// The first entry of a log, which bootstraps the cluster.
 fn founded() -> types::Entry {
-    let found = Command::Found(BootstrapCluster {
+    let found = Command::Bootstrap(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: "root".into(),
@@ -66,7 +66,7 @@ fn founded() -> types::Entry {
         peer_address: "127.0.0.1:2".into(),
         version: reeve_domain::Versions::KNOWN.max,
     });
-    logged(0, Actor::Founder, 0, found)
+    logged(0, Actor::FirstNode, 0, found)
 }
 
 /// Entries that each create a region.

@@ -173,7 +173,7 @@ impl Command {
                 Description::new(RELEASE_0_3, "session.withdraw", Requirement::Provider, Effect::Plain)
                     .detail(move || order.summary()),
             Command::Refresh(_) =>
-                Description::new(RELEASE_0_3, "session.refresh", Requirement::Pilot, Effect::Plain),
+                Description::new(RELEASE_0_3, "session.refresh", Requirement::Controller, Effect::Plain),
             Command::Revoke(order) =>
                 Description::new(RELEASE_0_5, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain)
                     .detail(move || order.summary()),

@@ -142,7 +142,7 @@ pub const READ_ERRORS: &str = "tenant.read_errors";
 /// an admin's approval. Such a command needs approval even if no policy requires approval.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
-        Command::Witness(record) => record.action == READ_ERRORS,
+        Command::AuditOnly(record) => record.action == READ_ERRORS,
         command => matches!(command, Command::Login(database_login::Order::Create(_))),
     };
     reads_rows

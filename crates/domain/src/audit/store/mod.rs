@@ -220,23 +220,23 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         match self {
             Order::Use(store) | Order::UseRegional(store) =>
-                Description::new(RELEASE_0_2, "audit.use_store", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "audit.use_store", Requirement::Controller, Effect::Plain)
                     .detail(move || store.name.to_string()),
             Order::Verified(attempt) =>
-                Description::new(RELEASE_0_3, "audit.verify", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "audit.verify", Requirement::Controller, Effect::Plain)
                     .detail(move || attempt.summary()),
             Order::Copied(report) =>
-                Description::new(RELEASE_0_5, "audit.copy", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_5, "audit.copy", Requirement::Controller, Effect::Plain)
                     .detail(move || report.summary()),
             Order::Heads(heads) =>
-                Description::new(RELEASE_0_2, "audit.heads", Requirement::Pilot, Effect::Plain).detail(move || {
+                Description::new(RELEASE_0_2, "audit.heads", Requirement::Controller, Effect::Plain).detail(move || {
                     crate::machine::audit_summary::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
                 }),
             Order::Break { member, detail } =>
-                Description::new(RELEASE_0_2, "audit.gap", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "audit.gap", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{member}: {detail}")),
             Order::Forwarded(position) =>
-                Description::new(RELEASE_0_2, "audit.forward", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "audit.forward", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("through revision {}", position.revision)),
         }
     }

@@ -77,7 +77,7 @@ fn rest(state: &State) -> State {
         readers: Default::default(),
         findings: Default::default(),
         alerts: Default::default(),
-        alerts_told: Default::default(),
+        alerts_delivered: Default::default(),
         shortages: Default::default(),
         key_failures: Default::default(),
         silent: Default::default(),

@@ -130,7 +130,7 @@ impl Workflow for Restore {
             return Next::Advance;
         };
         let primary = operation.group(state).ok().and_then(|group| group.primary_member());
-        if !(operation.is_running(Goal::OpenDoors)
+        if !(operation.is_running(Goal::AddHbaRules)
             && archive.group == *from
             && unknown_databases::needs_listing(state, from)
             && primary.is_some_and(|primary| operation::supports(primary, Goal::ListArchive)))

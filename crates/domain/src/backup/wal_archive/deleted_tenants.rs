@@ -37,7 +37,7 @@ pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
     // removes the files before it commits, so stopping at its commit would be too late. Instead, the window ends
     // before the earlier commit that disables the tenant's logins.
     let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
-    let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
+    let cut_off = deletion.and_then(|o| o.step(Goal::RemoveHbaRules)?.started);
     // If a tenant is abandoned because its group is lost, its database is never dropped. The tenant can then be
     // restored up to the end of the archive.
     let is_lost = state.groups.get(&tenant.placement.group).is_some_and(|group| group.fenced);

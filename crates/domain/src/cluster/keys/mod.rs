@@ -215,15 +215,15 @@ impl Order {
                     Purpose::Provider => "key.set_provider",
                     Purpose::Recovery => "key.set_recovery_key",
                 };
-                Description::new(RELEASE_0_2, name, Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                Description::new(RELEASE_0_2, name, Requirement::ControllerOr(ChangeCluster, None), Effect::Plain)
             }
             Order::Activate { generation } =>
-                Description::new(RELEASE_0_2, "key.activate", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "key.activate", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("generation {generation}")),
             Order::Cancel =>
                 Description::new(RELEASE_0_2, "key.cancel", on_fleet(ChangeCluster), Effect::Plain),
             Order::Rewrap(order) =>
-                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{} secrets", order.secrets.len())),
             Order::ReportNode { node, report } => {
                 let requirement = Requirement::ActionOrNode(ChangeCluster, *node);

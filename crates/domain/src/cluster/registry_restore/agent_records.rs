@@ -21,11 +21,11 @@ impl<'a> RecordsBySubject<'a> {
         let mut versions: BTreeMap<(Subject, Revision), &StatementBody> = BTreeMap::new();
         let mut forked = BTreeSet::new();
         for statement in statements {
-            let subject = statement.said.subject();
-            let version = versions.entry((subject.clone(), statement.revision)).or_insert(&statement.said);
+            let subject = statement.body.subject();
+            let version = versions.entry((subject.clone(), statement.revision)).or_insert(&statement.body);
             // Agents of two releases get the same revision with and without `registered`.
             let common = |body: &StatementBody| body.clone().without_registered();
-            if **version != statement.said && common(version) != common(&statement.said) {
+            if **version != statement.body && common(version) != common(&statement.body) {
                 forked.insert(subject.clone());
             }
             let known = newest.entry(statement.agent.clone()).or_default();
@@ -42,7 +42,7 @@ impl<'a> RecordsBySubject<'a> {
         for all in by_subject.values_mut() {
             all.sort_by_key(|record| {
                 let is_full =
-                    matches!(&record.said, StatementBody::Hosts(hosted) if hosted.registered.is_some());
+                    matches!(&record.body, StatementBody::Hosts(hosted) if hosted.registered.is_some());
                 std::cmp::Reverse((record.revision, is_full))
             });
         }

@@ -39,7 +39,7 @@ pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) 
         sum("placement number", tenant.placement.number.0, revision_bump)?;
     }
     for statement in statements {
-        match &statement.said {
+        match &statement.body {
             StatementBody::Group(hosting) => sum("epoch", hosting.group.epoch.0, revision_bump)?,
             StatementBody::Hosts(hosted) => {
                 sum("placement number", hosted.placement.number.0, revision_bump)?
@@ -52,7 +52,7 @@ pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) 
 
 fn believable(statement: &Statement) -> Result<(), Refusal> {
     statement.check().map_err(|absurd| {
-        let (subject, agent) = (statement.said.subject(), &statement.agent);
+        let (subject, agent) = (statement.body.subject(), &statement.agent);
         Refusal::field(
             "records",
             format!("agent {agent}'s record of {subject} is invalid: {absurd}; leave it out"),

@@ -69,7 +69,7 @@ pub struct Restore {
     /// Where the State came from, for the audit record.
     pub reason: String,
     /// The agents' records. The caller has verified their signatures.
-    pub heard: Vec<Statement>,
+    pub agent_records: Vec<Statement>,
     /// An audit key for each tenant in the records, used if the snapshot does not have that tenant.
     pub audit_keys: BTreeMap<TenantId, Sealed>,
     /// The seed for the salts of the audit records.
@@ -87,7 +87,7 @@ pub struct RestoredState {
     pub verdicts: Vec<(RestoreDecision, Applied)>,
     /// The number of tenants in the snapshot that could not be checked against the agents' records. Such a tenant has
     /// no record, and the agents of its group supplied no records at all.
-    pub unsaid: u64,
+    pub without_records: u64,
 }
 
 /// Turns a snapshot's State into the State of a new cluster. Open operations continue, and a repeated request still
@@ -99,7 +99,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     if state.cluster.id == order.cluster_id {
         return Err(Refusal::AlreadyExists(format!("cluster {}", order.cluster_id)));
     }
-    let recorded = order.heard.iter().filter_map(|statement| match &statement.said {
+    let recorded = order.agent_records.iter().filter_map(|statement| match &statement.body {
         StatementBody::Hosts(hosted) => Some(&hosted.id),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });
@@ -108,13 +108,13 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     }
     let at = now.max(state.clock);
     // All checks happen here, before anything is changed. No addition below can overflow.
-    let revision_bump = bounds::revision_bump(state, at, &order.heard)?;
+    let revision_bump = bounds::revision_bump(state, at, &order.agent_records)?;
     let before = state.hash();
-    let (gone, drafts) = reconcile::plan_merges(state, &order.heard);
-    let unsaid = reconcile::unsaid(state, &order.heard);
+    let (gone, drafts) = reconcile::plan_merges(state, &order.agent_records);
+    let without_records = reconcile::without_records(state, &order.agent_records);
     let last = state.revision;
     let revision = Revision(last.0 + revision_bump);
-    state.leaps.push(RevisionBump { from: last.next(), to: Revision(revision.0 - 1) });
+    state.revision_bumps.push(RevisionBump { from: last.next(), to: Revision(revision.0 - 1) });
     // `principal::admit` stamps its change with `state.revision + 1`. Keep `state.revision` one below the target
     // until `admit` has run.
     state.revision = Revision(revision.0 - 1);
@@ -156,7 +156,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     let drawn = merge::RandomInputs { keys: &order.audit_keys, seed: order.seed };
     let verdicts = merge::write(state, at, revision_bump, drafts, &drawn);
     crate::stream::cdc::registry_restored(state, revision_bump);
-    Ok(RestoredState { node, applied, verdicts, unsaid })
+    Ok(RestoredState { node, applied, verdicts, without_records })
 }
 
 /// Bumps epochs and placement numbers. Without the bump, agents would reject the new cluster's orders for having an

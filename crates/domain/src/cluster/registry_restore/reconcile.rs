@@ -86,7 +86,7 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(records.tenants()).collect();
     for id in ids {
         let subject_statements = records.on(&Subject::Tenant(id.clone()));
-        if matches!(subject_statements.first().map(|s| &s.said), Some(StatementBody::Gone(_)))
+        if matches!(subject_statements.first().map(|s| &s.body), Some(StatementBody::Gone(_)))
             && !state.tenants.contains_key(id)
         {
             gone.push(id.clone());
@@ -100,9 +100,9 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
 
 /// Counts the tenants in the snapshot that cannot be checked against the agents' records. Such a tenant has no record,
 /// and the agents of its group supplied no records at all.
-pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
+pub(super) fn without_records(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
-    let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
+    let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.body.subject()).collect();
     let is_unsaid = |tenant: &&std::sync::Arc<Tenant>| {
         let group = state.groups.get(&tenant.placement.group);
         !subjects.contains(&Subject::Tenant(tenant.id.clone()))
@@ -121,7 +121,7 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     let subject = Subject::Group(name.clone());
     let statements = records.on(&subject);
     let newest = statements.first()?;
-    let StatementBody::Group(hosting) = &newest.said else {
+    let StatementBody::Group(hosting) = &newest.body else {
         return None;
     };
     let known = state.groups.get(name);
@@ -172,7 +172,7 @@ fn tenant(
     let statements: Vec<&Statement> =
         statements.iter().copied().filter(|statements| !is_old(state, statements)).collect();
     let statements = statements.as_slice();
-    let hosted = match (&newest.said, known) {
+    let hosted = match (&newest.body, known) {
         (StatementBody::Hosts(hosted), _) => hosted,
         (_, Some(known)) => return gone(state, known, newest, statements),
         (_, None) => return None,
@@ -224,7 +224,7 @@ fn contradictions(
         other_revision,
     };
     for statement in &statements[1..] {
-        if let StatementBody::Hosts(other) = &statement.said
+        if let StatementBody::Hosts(other) = &statement.body
             && other.placement.group != here.group
             && other.placement.number >= here.number
         {

@@ -45,13 +45,14 @@ pub fn since(command: &Command) -> u32 {
     command.describe().since
 }
 
-/// The serialized name of a command. It is taken from the start of the derived `Debug` output.
+/// The serialized name of a command. Unless serde renames the variant, this is the start of its `Debug` output.
 pub fn name(command: &Command) -> String {
-    if matches!(command, Command::Relocation(_)) {
-        return SHARED_TAG.to_owned();
+    match command {
+        Command::Bootstrap(_) => "Found".to_owned(),
+        Command::AuditOnly(_) => "Witness".to_owned(),
+        Command::MarkDelivered(_) => "NoteTold".to_owned(),
+        _ => format!("{command:?}").chars().take_while(char::is_ascii_alphanumeric).collect(),
     }
-    let text = format!("{command:?}");
-    text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 /// Refuses a command that needs a higher cluster version.

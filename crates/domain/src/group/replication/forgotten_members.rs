@@ -64,7 +64,7 @@ impl Replication {
 pub fn members_to_await(state: &State, group: &Group, seen: &Observation) -> BTreeSet<Name> {
     let is_restored = match state.replication.get(&group.name) {
         Some(replication) => replication.is_restored(),
-        None => !state.leaps.is_empty() && !state.is_external(&group.name),
+        None => !state.revision_bumps.is_empty() && !state.is_external(&group.name),
     };
     if !is_restored {
         return BTreeSet::new();

@@ -226,7 +226,7 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     let all = marks.chain(known.map(|known| known.seen));
     let seen = all.filter(|seen| seen.system_identifier == position.system_identifier).max();
     if let Some(finding) = &report.finding {
-        let order = Order::Found { group: name, member: group.primary.clone(), finding: finding.clone() };
+        let order = Order::Detected { group: name, member: group.primary.clone(), finding: finding.clone() };
         return Review { seen, remembered, order: (known != Some(finding)).then_some(order) };
     }
     if seen.is_some_and(|seen| position.is_behind(&seen)) {
@@ -296,7 +296,7 @@ pub fn found_in_election(
     let timeline = report.map_or(seen.timeline, |report| report.timeline);
     let position = WalPosition { timeline, lsn: own, ..seen };
     let finding = Finding { position, seen, source: Source::Registry, later_archives: Vec::new() };
-    Some(Order::Found { group: group.name.clone(), member: group.primary.clone(), finding })
+    Some(Order::Detected { group: group.name.clone(), member: group.primary.clone(), finding })
 }
 
 /// The group's running election, unless an operator has accepted the loss of data for that election.

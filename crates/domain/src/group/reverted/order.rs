@@ -23,7 +23,8 @@ pub enum Order {
     /// Replaces the group's mark, which is the WAL position that its primary is known to have reached.
     Mark { group: Name, mark: Option<Mark> },
     /// The group's primary went back in time.
-    Found { group: Name, member: Name, finding: Finding },
+    #[serde(rename = "Found")]
+    Detected { group: Name, member: Name, finding: Finding },
     /// Clears the finding, because the primary is no longer behind its recorded position. Also replaces the group's
     /// mark.
     End { group: Name, mark: Option<Mark> },
@@ -49,7 +50,7 @@ impl Order {
                 edit(state, &group, |record| record.mark = mark);
                 Ok(Change::of(AuditResource::WalPosition(group)))
             }
-            Order::Found { group, member, finding } => {
+            Order::Detected { group, member, finding } => {
                 if state.group(&group)?.primary != member || super::finding(state, &group) == Some(&finding) {
                     return Ok(Change::none());
                 }
@@ -78,13 +79,13 @@ impl Order {
         let position = |mark: &Option<Mark>| mark.as_ref().map(|mark| mark.position.to_string()).unwrap_or_default();
         match self {
             Order::Mark { mark, .. } =>
-                Description::new(RELEASE_0_4, "group.wal_position", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_4, "group.wal_position", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
-            Order::Found { member, finding, .. } =>
-                Description::new(RELEASE_0_4, "group.reverted", Requirement::Pilot, Effect::Plain)
+            Order::Detected { member, finding, .. } =>
+                Description::new(RELEASE_0_4, "group.reverted", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{member}: {finding}")),
             Order::End { mark, .. } =>
-                Description::new(RELEASE_0_4, "group.reopen", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_4, "group.reopen", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
             Order::Resume { group, requested, reason } =>
                 Description::new(RELEASE_0_4, "group.resume_reverted", on_fleet(ChangeGroup), Effect::Group(group))

@@ -75,7 +75,7 @@ impl Order {
                     .detail(move || order.summary())
             }
             Order::ReportShortage(report) =>
-                Description::new(RELEASE_0_2, "group.shortage", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "group.shortage", Requirement::Controller, Effect::Plain)
                     .detail(move || report.shortage.as_ref().map_or_else(|| "ended".to_owned(), ToString::to_string)),
             Order::Configure(order) =>
                 Description::new(RELEASE_0_5, "tenant.update", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)

@@ -55,7 +55,7 @@ impl AuditOnly {
         change.tenant = self.tenant;
         let shard = change.shard();
         let sequence = state.heads.get(shard.as_str()).map_or(0, |h| h.sequence) + 1;
-        (change, Answer::Witnessed { shard, sequence })
+        (change, Answer::Audited { shard, sequence })
     }
 
     /// Describes the command. An unknown action gets `Requirement::Never`, so it cannot be recorded.
@@ -68,7 +68,7 @@ impl AuditOnly {
             (CERTIFICATE_ISSUE, None) => Requirement::Certificate,
             (LEADER_TRANSFER | SNAPSHOT_SAVE, None) => on_fleet(ChangeCluster),
             (ADMIN_RECOVER, None) => Requirement::RootKeyOr(None),
-            (SNAPSHOT_KEEP, None) => Requirement::Pilot,
+            (SNAPSHOT_KEEP, None) => Requirement::Controller,
             _ => Requirement::Never,
         };
         Description::new(OLDEST, &self.action, requirement, Effect::Plain).detail(move || self.detail.clone())

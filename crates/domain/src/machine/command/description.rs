@@ -95,9 +95,9 @@ impl<'a> Description<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum Requirement<'a> {
     /// The first node, while it bootstraps the cluster.
-    Founding,
+    FirstNode,
     /// The leader's controllers.
-    Pilot,
+    Controller,
     /// A join token, which the state machine verifies itself.
     Token,
     /// A response from the identity provider. A sign-in call or a controller has already verified the response.
@@ -105,7 +105,7 @@ pub enum Requirement<'a> {
     /// A caller who may do this action on the given tenant, or on the fleet if no tenant is given.
     Action(Action, Option<&'a TenantId>),
     /// The leader's controllers, or a caller who may do this action.
-    PilotOr(Action, Option<&'a TenantId>),
+    ControllerOr(Action, Option<&'a TenantId>),
     /// A caller who may do this action, or the given node itself, for example when it rejoins under a new id.
     ActionOrNode(Action, NodeId),
     /// A node to which someone has presented the root key, or a caller who may do this action.
@@ -136,7 +136,7 @@ pub enum Effect<'a> {
     /// The tenant in the command's requirement, or the fleet if the requirement names no tenant.
     Plain,
     /// The fleet. Policies also check the command as this additional action.
-    FleetAlso(&'static str),
+    FleetAndAction(&'static str),
     /// The fleet, and every tenant.
     AllTenants,
     Tenant(&'a TenantId),

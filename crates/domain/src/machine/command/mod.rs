@@ -47,7 +47,8 @@ use crate::values::Name;
     reason = "a command lives only for one apply, so boxing its large variants would gain nothing"
 )]
 pub enum Command {
-    Found(BootstrapCluster),
+    #[serde(rename = "Found")]
+    Bootstrap(BootstrapCluster),
     CreateRegion(Region),
     MintToken(MintToken),
     RedeemToken(RedeemToken),
@@ -80,7 +81,8 @@ pub enum Command {
     TimeoutStep(Timeout),
     CancelOperation(Cancel),
     /// Only writes an audit record, for example before a secret is read or a certificate is issued.
-    Witness(AuditOnly),
+    #[serde(rename = "Witness")]
+    AuditOnly(AuditOnly),
     /// Raises the cluster version, which allows that version's commands.
     RaiseVersion(RaiseVersion),
     ReportFindings(ReportFindings),
@@ -100,7 +102,8 @@ pub enum Command {
     ReportDamage(crate::group::integrity::ReportDamage),
     ReportSilence(crate::group::silence::Report),
     /// Records that the alert webhook has received notifications.
-    NoteTold(MarkDelivered),
+    #[serde(rename = "NoteTold")]
+    MarkDelivered(MarkDelivered),
     AcknowledgeAlert(Acknowledge),
     TestAlert(TestAlert),
     UploadSchemaChunks(Upload),
@@ -164,7 +167,7 @@ impl Command {
     ) -> Result<(Change, Answer), Refusal> {
         let plain = |change: Change| (change, Answer::Done);
         match self {
-            Command::Found(order) => bootstrap::apply(state, at, order).map(plain),
+            Command::Bootstrap(order) => bootstrap::apply(state, at, order).map(plain),
             Command::CreateRegion(region) => {
                 let name = region.name.clone();
                 Ok((group::create_region(state, region)?, Answer::Region(name)))
@@ -265,14 +268,14 @@ impl Command {
             Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
             Command::BeginOperation(order) => operation::begin_one(state, at, &order).map(plain),
             Command::SetOperationLimits(order) => operation::set_limits(state, at, &order).map(plain),
-            Command::Witness(witness) => Ok(witness.apply(state)),
+            Command::AuditOnly(witness) => Ok(witness.apply(state)),
             Command::RaiseVersion(order) => version::raise(state, &order).map(plain),
             Command::RetryOperation(order) => operation::retry(state, at, order).map(plain),
             Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
             Command::ReportReadiness(order) => readiness::report(state, at, order).map(plain),
             Command::ReportAlerts(order) => alert::report(state, at, order).map(plain),
             Command::ReportSilence(order) => Ok(plain(group::silence::report(state, order))),
-            Command::NoteTold(order) => alert::mark_delivered(state, order).map(plain),
+            Command::MarkDelivered(order) => alert::mark_delivered(state, order).map(plain),
             Command::AcknowledgeAlert(order) => {
                 let answer = Answer::Alert(order.alert.clone());
                 Ok((alert::acknowledge(state, at, actor, order)?, answer))
@@ -343,13 +346,13 @@ impl Command {
             Command::Reverted(order) => order.describe(),
             Command::Usage(order) => order.describe(),
             Command::Webhook(order) => order.describe(),
-            Command::Witness(witness) => witness.describe(),
+            Command::AuditOnly(witness) => witness.describe(),
 
-            Command::Found(order) =>
-                Description::new(order.version, "cluster.found", Requirement::Founding, Effect::Plain),
+            Command::Bootstrap(order) =>
+                Description::new(order.version, "cluster.found", Requirement::FirstNode, Effect::Plain),
             // Use `FIRST`, because every node must be able to read this command, regardless of the target version.
             Command::RaiseVersion(order) =>
-                Description::new(FIRST, "cluster.raise_version", Requirement::Pilot, Effect::Plain)
+                Description::new(FIRST, "cluster.raise_version", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("to {}", order.to)),
             Command::RemoveNode { node } =>
                 Description::new(OLDEST, "node.remove", Requirement::ActionOrNode(ChangeCluster, *node), Effect::Plain),
@@ -402,7 +405,7 @@ impl Command {
             Command::ScanTenant(order) =>
                 Description::new(OLDEST, "isolation.scan", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
             Command::RotateCredential(order) => {
-                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
                 Description::new(OLDEST, "credential.rotate", requirement, Effect::Plain).detail(move || {
                     let leaked = if order.leaked { ", leaked" } else { "" };
                     format!("to v{} slot {}{leaked}", order.next.version, order.next.slot.letter())
@@ -447,11 +450,11 @@ impl Command {
                 Description::new(RELEASE_0_2, "group.offline", on_fleet(ChangeCluster), Effect::Group(&order.group))
                     .detail(move || order.summary()),
             Command::ConfirmAdmission(order) =>
-                Description::new(RELEASE_0_2, "group.confirm_admission", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_2, "group.confirm_admission", Requirement::Controller, Effect::Plain)
                     .detail(move || order.agent.to_string()),
             Command::AdvanceReplication(order) => {
                 let (name, detail) = order.summary();
-                Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_1, name, Requirement::Controller, Effect::Plain)
                     .since_if(RELEASE_0_5, matches!(order.transition, Transition::Rebuild(_) | Transition::Trust(_)))
                     .since_if(RELEASE_0_5, order.unlogged_loss.is_some())
                     .detail(move || detail)
@@ -470,10 +473,10 @@ impl Command {
                 Description::new(OLDEST, "tenant.readiness", Requirement::Agent(&order.agent), Effect::Plain)
                     .detail(move || order.summary()),
             Command::ReportDamage(order) =>
-                Description::new(RELEASE_0_3, "member.damage", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "member.damage", Requirement::Controller, Effect::Plain)
                     .detail(move || order.summary()),
             Command::ReportSilence(order) =>
-                Description::new(RELEASE_0_3, "member.silence", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "member.silence", Requirement::Controller, Effect::Plain)
                     .detail(move || order.summary()),
 
             Command::ReportStep(report) =>
@@ -485,10 +488,10 @@ impl Command {
                         format!("{} step {} attempt {} {:?}", report.operation, report.step, report.attempt, report.outcome)
                     }),
             Command::TimeoutStep(order) =>
-                Description::new(OLDEST, "step.timeout", Requirement::Pilot, Effect::Plain)
+                Description::new(OLDEST, "step.timeout", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{} step {}", order.operation, order.step)),
             Command::BeginOperation(order) =>
-                Description::new(OLDEST, "operation.begin", Requirement::Pilot, Effect::Plain)
+                Description::new(OLDEST, "operation.begin", Requirement::Controller, Effect::Plain)
                     .detail(move || order.operation.to_string()),
             Command::CancelOperation(order) =>
                 Description::new(OLDEST, "operation.cancel", on_fleet(CancelOperation), Effect::Operation(&order.operation))
@@ -504,11 +507,11 @@ impl Command {
 
             Command::ReportAlerts(order) => {
                 let since = order.raised.iter().map(|alert| alert.kind.since()).max().unwrap_or(OLDEST);
-                Description::new(since, "alert.report", Requirement::Pilot, Effect::Plain)
+                Description::new(since, "alert.report", Requirement::Controller, Effect::Plain)
                     .detail(move || order.summary())
             }
-            Command::NoteTold(order) =>
-                Description::new(OLDEST, "alert.tell", Requirement::Pilot, Effect::Plain)
+            Command::MarkDelivered(order) =>
+                Description::new(OLDEST, "alert.tell", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("through revision {}", order.through)),
             Command::AcknowledgeAlert(order) => {
                 let name = if order.undo { "alert.disown" } else { "alert.acknowledge" };
@@ -532,13 +535,20 @@ impl Command {
 pub enum Answer {
     Done,
     Tenant(TenantId),
-    Operation { operation: OperationId, tenant: TenantId },
+    Operation {
+        operation: OperationId,
+        tenant: TenantId,
+    },
     Token(TokenId),
     Redeemed(Box<RedeemedToken>),
     Region(Name),
     Group(Name),
     Principal(String),
-    Witnessed { shard: String, sequence: u64 },
+    #[serde(rename = "Witnessed")]
+    Audited {
+        shard: String,
+        sequence: u64,
+    },
     Alert(AlertId),
     Schema(Box<Pushed>),
     Rollout(RolloutId),

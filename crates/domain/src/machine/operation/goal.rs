@@ -59,7 +59,8 @@ goals! {
         }),
     }
     /// The HBA rules admit the tenant's logins.
-    OpenDoors {
+    #[serde(rename = "OpenDoors")]
+    AddHbaRules {
         name: "open_doors", label: "allow logins", undo: Reverse, timeout_ms: MINUTE,
         runner: Agent(AgentSpec {
             server: Any, runs_on: Primary, lock: Tenant, login: NotNeeded, files: Unused,
@@ -97,7 +98,8 @@ goals! {
         runner: Registry(settle::activate),
     }
     /// The server refuses the tenant's logins.
-    CloseDoors {
+    #[serde(rename = "CloseDoors")]
+    RemoveHbaRules {
         name: "close_doors", label: "block logins", undo: Reverse, timeout_ms: MINUTE,
         runner: Agent(AgentSpec {
             server: Any, runs_on: Primary, lock: Tenant, login: CurrentInUndo, files: Unused,
@@ -142,7 +144,8 @@ goals! {
         }),
     }
     /// The HBA rules admit only the new allowlist.
-    ChangeDoors {
+    #[serde(rename = "ChangeDoors")]
+    UpdateHbaRules {
         name: "change_doors", label: "apply allowlist", undo: Reverse, timeout_ms: MINUTE,
         runner: Agent(AgentSpec {
             server: Any, runs_on: Primary, lock: Tenant, login: NotNeeded, files: Unused,
@@ -150,7 +153,8 @@ goals! {
         }),
     }
     /// The registry has stored the new allowlist in the `Tenant`.
-    KeepDoors {
+    #[serde(rename = "KeepDoors")]
+    SaveAllowlist {
         name: "keep_doors", label: "save allowlist", undo: Impossible, timeout_ms: MINUTE,
         runner: Registry(settle::keep_allowlist),
     }

@@ -7,13 +7,13 @@ use super::{Executor, Goal, Kind, Step};
 use crate::values::Name;
 
 /// Gives a tenant an empty database that accepts its logins.
-pub(crate) const CREATE: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
+pub(crate) const CREATE: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::AddHbaRules];
 /// Verifies that the tenant can log in, and that it is isolated.
 pub(crate) const CHECK: &[Goal] = &[Goal::Probe, Goal::Audit];
 /// Removes a tenant's roles, once its database is gone or given back, and then the tenant itself.
 pub(crate) const RELEASE: &[Goal] = &[Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
 /// Takes a tenant off the group that it has moved from.
-pub(crate) const LEAVE: &[Goal] = &[Goal::CloseDoors, Goal::RetireDatabase, Goal::DropRoles];
+pub(crate) const LEAVE: &[Goal] = &[Goal::RemoveHbaRules, Goal::RetireDatabase, Goal::DropRoles];
 
 /// The given steps, followed by the checks and the tenant's activation.
 pub(crate) fn then_activate(first: &[&[Goal]]) -> Vec<Goal> {
@@ -22,7 +22,7 @@ pub(crate) fn then_activate(first: &[&[Goal]]) -> Vec<Goal> {
 
 /// Removes a tenant with its database. The steps in `before_drop` run once the tenant's logins are refused.
 pub(crate) fn remove(before_drop: &[Goal]) -> Vec<Goal> {
-    join(&[&[Goal::CloseDoors], before_drop, &[Goal::DropDatabase], RELEASE])
+    join(&[&[Goal::RemoveHbaRules], before_drop, &[Goal::DropDatabase], RELEASE])
 }
 
 /// Creates a tenant that never becomes active, runs the given steps on it, and removes it.
@@ -54,7 +54,7 @@ pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
         Kind::Onboard => then_activate(&[CREATE, &[Goal::Migrate, Goal::Seed]]),
         Kind::Offboard => remove(&[]),
         Kind::Scan => vec![Goal::Audit, Goal::Probe],
-        Kind::Allow => vec![Goal::ChangeDoors, Goal::KeepDoors],
+        Kind::Allow => vec![Goal::UpdateHbaRules, Goal::SaveAllowlist],
         Kind::Rotate => {
             vec![Goal::PrepareLogin, Goal::PublishCredential, Goal::DrainClients, Goal::RetireLogin]
         }

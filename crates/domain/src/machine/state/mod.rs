@@ -72,8 +72,8 @@ pub struct State {
     #[serde(deserialize_with = "packed::map")]
     pub heads: OrdMap<Arc<str>, Head>,
     /// The ranges of revisions that were skipped when the registry was restored from a backup. Left out while empty.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub leaps: Vec<RevisionBump>,
+    #[serde(rename = "leaps", default, skip_serializing_if = "Vec::is_empty")]
+    pub revision_bumps: Vec<RevisionBump>,
     /// Isolation findings, open and recently closed. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub findings: OrdMap<FindingId, Finding>,
@@ -87,8 +87,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub alerts: OrdMap<AlertId, Alert>,
     /// The alert webhook has been notified of every change to an alert up to this revision.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alerts_told: Option<Revision>,
+    #[serde(rename = "alerts_told", default, skip_serializing_if = "Option::is_none")]
+    pub alerts_delivered: Option<Revision>,
     /// The schema channels that were pushed. Left out while empty, so that earlier states keep their hashes.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schemas: OrdMap<Name, Arc<Channel>>,
@@ -339,7 +339,7 @@ impl Change {
 impl State {
     /// Whether the registry was ever restored from a backup, and so may have forgotten what happened after that backup.
     pub fn was_restored(&self) -> bool {
-        !self.leaps.is_empty()
+        !self.revision_bumps.is_empty()
     }
 
     /// The hash of the State. It is the same on every node that has applied the same log.

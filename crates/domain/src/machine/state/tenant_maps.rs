@@ -101,9 +101,9 @@ views! {
         findings: _, alerts: _, damage: _, openings: _, webhooks: _, evacuations: _, maintenance: _,
 
         // The rest.
-        revision: _, clock: _, cluster: _, policy_rev: _, nodes: _, next_node: _, leaps: _,
+        revision: _, clock: _, cluster: _, policy_rev: _, nodes: _, next_node: _, revision_bumps: _,
         certificates: _, ca: _, keys: _, key_failures: _,
-        open: _, queued: _, ended: _, alerts_told: _, allowed_hosts: _, schemas: _, schema_chunks: _,
+        open: _, queued: _, ended: _, alerts_delivered: _, allowed_hosts: _, schemas: _, schema_chunks: _,
         regions: _, groups: _, group_configs: _, cordoned: _, offline_sites: _, shortages: _, silent: _,
         replication: _, external_groups: _, wal_positions: _,
         audit_store: _, audit_regions: _, audit_verification: _,

@@ -303,7 +303,7 @@ pub(super) fn finding(item: &str) -> String {
 pub(super) fn explain(label: &str) -> &str {
     let causes = [
         (Cause::Unreachable, "its server does not answer in time"),
-        (Cause::TurnedAway, "PostgreSQL refuses its login"),
+        (Cause::LoginRefused, "PostgreSQL refuses its login"),
         (Cause::Full, "it or its server has no connection left"),
         (Cause::Schema, "its schema version differs from the registry's"),
         (Cause::Epoch, "its server has a later epoch than the registry"),

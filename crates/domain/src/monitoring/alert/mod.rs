@@ -45,7 +45,8 @@ pub struct Alert {
     pub times: u32,
     /// The last revision at which the alert was raised, was resolved or became worse. Each such change is sent to the
     /// webhook.
-    pub turned: Revision,
+    #[serde(rename = "turned")]
+    pub changed_at: Revision,
     pub modified: Revision,
     /// See [`RaisedAlert::tenants`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

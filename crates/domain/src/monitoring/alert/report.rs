@@ -105,8 +105,8 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
             continue;
         };
         alert.resolved = Some(at);
-        alert.turned = state.revision.next();
-        alert.modified = alert.turned;
+        alert.changed_at = state.revision.next();
+        alert.modified = alert.changed_at;
         state.alerts.insert(id, alert);
         happened = true;
     }
@@ -147,7 +147,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
                 tenant: raised.tenant,
                 details: raised.details,
                 modified,
-                turned: if is_worse { modified } else { open.turned },
+                changed_at: if is_worse { modified } else { open.changed_at },
                 acknowledged: open.acknowledged.clone().filter(|_| !is_worse),
                 ..open.clone()
             }
@@ -165,7 +165,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
             resolved: None,
             acknowledged: None,
             times: before.map_or(0, |before| before.times).saturating_add(1),
-            turned: modified,
+            changed_at: modified,
             modified,
         },
     };
@@ -186,9 +186,10 @@ fn has_new_tenant(open: &Alert, raised: &RaisedAlert) -> bool {
 /// Removes the oldest resolved alerts that exceed `RESOLVED_MAX`. An alert is kept while its resolution still has to
 /// be sent to the webhook.
 fn forget_oldest(state: &mut State) {
-    let delivered_through = state.alerts_told;
-    let may_leave =
-        |alert: &&Alert| delivered_through.is_none_or(|delivered_through| alert.turned <= delivered_through);
+    let delivered_through = state.alerts_delivered;
+    let may_leave = |alert: &&Alert| {
+        delivered_through.is_none_or(|delivered_through| alert.changed_at <= delivered_through)
+    };
     let over = |alert: &Alert| alert.resolved.map(|at| (at, alert.id.clone()));
     let known = state.alerts.values().filter(may_leave);
     let mut over: Vec<_> = known.filter_map(over).collect();
@@ -204,12 +205,12 @@ fn forget_oldest(state: &mut State) {
 /// The alerts whose last state change has not been delivered to the webhook, in the order of those changes. If nothing
 /// has ever been delivered, only open alerts are returned.
 pub fn undelivered(state: &State) -> Vec<&Alert> {
-    let is_pending = |alert: &&Alert| match state.alerts_told {
-        Some(delivered_through) => alert.turned > delivered_through,
+    let is_pending = |alert: &&Alert| match state.alerts_delivered {
+        Some(delivered_through) => alert.changed_at > delivered_through,
         None => alert.is_open(),
     };
     let mut pending: Vec<&Alert> = state.alerts.values().filter(is_pending).collect();
-    pending.sort_by_key(|alert| (alert.turned, &alert.id));
+    pending.sort_by_key(|alert| (alert.changed_at, &alert.id));
     pending
 }
 
@@ -226,9 +227,9 @@ pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change,
         let why = format!("is {}; the State is at {}", order.through, state.revision);
         return Err(Refusal::field("through", why));
     }
-    if state.alerts_told.is_some_and(|delivered_through| delivered_through >= order.through) {
+    if state.alerts_delivered.is_some_and(|delivered_through| delivered_through >= order.through) {
         return Ok(Change::none());
     }
-    state.alerts_told = Some(order.through);
+    state.alerts_delivered = Some(order.through);
     Ok(Change::of(AuditResource::Alerts))
 }

@@ -68,10 +68,10 @@ impl Workflow for Template {
         Ok(())
     }
 
-    /// `RunCommand` and `CloseDoors` need no undo. Undoing the earlier `OpenDoors` step removes the HBA rules, so no
-    /// client can log in to the template afterwards.
+    /// `RunCommand` and `RemoveHbaRules` need no undo. Undoing the earlier `AddHbaRules` step removes the HBA rules, so
+    /// no client can log in to the template afterwards.
     fn skips_undo(&self, goal: Goal) -> bool {
-        matches!(goal, Goal::RunCommand | Goal::CloseDoors)
+        matches!(goal, Goal::RunCommand | Goal::RemoveHbaRules)
     }
 
     /// Removes the channel if its first version was never added.

@@ -117,12 +117,12 @@ impl Order {
                 let (requirement, effect) = match request {
                     drift::Request::Tenant(tenant) => (on_tenant(ChangeTenant, tenant), Effect::Plain),
                     drift::Request::Channel(channel) => (on_fleet(ChangeTenant), Effect::Channel(channel)),
-                    drift::Request::Scheduled(_) => (Requirement::Pilot, Effect::Plain),
+                    drift::Request::Scheduled(_) => (Requirement::Controller, Effect::Plain),
                 };
                 Description::new(RELEASE_0_1, "schema.request_drift_check", requirement, effect)
             }
             Order::StartDriftCheck(_) =>
-                Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Pilot, Effect::Plain),
+                Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Controller, Effect::Plain),
             Order::StartRollout(order) =>
                 Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
                     .since_if(RELEASE_0_5, order.watch.is_some())
@@ -139,7 +139,7 @@ impl Order {
             }
             Order::AdvanceRollout(order) => {
                 let (name, detail) = order.summary();
-                Description::new(RELEASE_0_1, name, Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_1, name, Requirement::Controller, Effect::Plain)
                     .detail(move || detail)
             }
             Order::BuildTemplate(order) =>

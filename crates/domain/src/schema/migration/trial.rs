@@ -110,7 +110,7 @@ impl Workflow for Trial {
     }
 
     fn skips_undo(&self, goal: Goal) -> bool {
-        goal == Goal::CloseDoors
+        goal == Goal::RemoveHbaRules
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {

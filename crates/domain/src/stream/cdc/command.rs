@@ -81,7 +81,7 @@ impl Order {
                     .detail(move || order.spec.summary())
             }
             Order::Expire =>
-                Description::new(RELEASE_0_3, "cdc.expire", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "cdc.expire", Requirement::Controller, Effect::Plain)
                     .detail(|| "last events that were not sent in time".to_owned()),
             Order::Manage(order) => {
                 let name = match order.action {

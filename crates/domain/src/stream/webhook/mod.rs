@@ -175,7 +175,7 @@ impl Webhook {
         // The creator's name may belong to a different principal by now, because a name can be reused after a
         // revocation, or by a new token. So ignore a principal that got the name after the webhook was created or
         // taken over.
-        let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
+        let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.reenrolled_at };
         let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
         let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);
         valid.ok_or_else(|| {
@@ -248,7 +248,7 @@ impl Order {
                     .detail(move || spec.origin.clone()),
             Order::Update(update) => {
                 let effect = match update.changes_subscription() {
-                    true => Effect::FleetAlso("webhook.create"),
+                    true => Effect::FleetAndAction("webhook.create"),
                     false => Effect::Plain,
                 };
                 Description::new(RELEASE_0_3, "webhook.update", on_fleet(ChangeAlert), effect)
@@ -262,7 +262,7 @@ impl Order {
                 Description::new(RELEASE_0_2, "webhook.replay", on_fleet(ChangeAlert), Effect::Plain)
                     .detail(move || format!("since {}", since.rfc3339())),
             Order::Report(report) =>
-                Description::new(RELEASE_0_2, "webhook.report", Requirement::Pilot, Effect::Plain).detail(move || {
+                Description::new(RELEASE_0_2, "webhook.report", Requirement::Controller, Effect::Plain).detail(move || {
                     let Progress { delivered, missed, .. } = report.progress;
                     format!("{delivered} delivered, {missed} missed")
                 }),

@@ -84,10 +84,10 @@ impl Order {
             Order::Cancel(order) => order.describe("maintenance.cancel"),
             Order::Retry(order) => order.describe("maintenance.retry").implies(&["maintenance.start"]),
             Order::Begin(order) =>
-                Description::new(RELEASE_0_3, "maintenance.begin", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "maintenance.begin", Requirement::Controller, Effect::Plain)
                     .detail(move || order.id.to_string()),
             Order::EndCheck(order) =>
-                Description::new(RELEASE_0_3, "maintenance.end_check", Requirement::Pilot, Effect::Plain)
+                Description::new(RELEASE_0_3, "maintenance.end_check", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{}: {}", order.id, order.result.detail)),
         }
     }

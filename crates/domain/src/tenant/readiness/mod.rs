@@ -19,7 +19,8 @@ pub enum Cause {
     /// The server does not answer, or not in time.
     Unreachable,
     /// The server refuses the login, because of an HBA rule, a privilege or the password.
-    TurnedAway,
+    #[serde(rename = "TurnedAway")]
+    LoginRefused,
     /// The connection limit is reached.
     Full,
     /// The database's schema version differs from the registry's.
@@ -33,7 +34,7 @@ impl Cause {
     /// The name of the cause in messages.
     pub fn as_str(self) -> &'static str {
         match self {
-            Cause::TurnedAway => "login refused",
+            Cause::LoginRefused => "login refused",
             other => other.audit_label(),
         }
     }
@@ -42,7 +43,7 @@ impl Cause {
     fn audit_label(self) -> &'static str {
         match self {
             Cause::Unreachable => "unreachable",
-            Cause::TurnedAway => "turned away",
+            Cause::LoginRefused => "turned away",
             Cause::Full => "full",
             Cause::Schema => "another schema version",
             Cause::Epoch => "a later epoch",
@@ -87,26 +88,27 @@ pub struct ReportReadiness {
     pub agent: Name,
     /// The group's epoch at the time of the report.
     pub epoch: Epoch,
-    pub turned: Vec<ReadinessChange>,
+    #[serde(rename = "turned")]
+    pub changes: Vec<ReadinessChange>,
 }
 
 /// The most tenants that one report may name. The rest go into the next report.
-pub const TURNED_MAX: usize = 500;
+pub const CHANGES_MAX: usize = 500;
 /// The longest detail kept.
 pub const DETAIL_BYTES_MAX: usize = 200;
-/// The longest audit summary of one report. It is enough for [`TURNED_MAX`] tenants.
+/// The longest audit summary of one report. It is enough for [`CHANGES_MAX`] tenants.
 const SUMMARY_BYTES_MAX: usize = 10_000;
 
 impl ReportReadiness {
     /// One line for the audit log, with each tenant's new readiness, cut to fit.
     pub fn summary(&self) -> String {
         let mut by_label: BTreeMap<&str, Vec<&TenantId>> = BTreeMap::new();
-        for turned in &self.turned {
-            let label = turned.cause.map_or("ready", Cause::audit_label);
-            by_label.entry(label).or_default().push(&turned.tenant);
+        for change in &self.changes {
+            let label = change.cause.map_or("ready", Cause::audit_label);
+            by_label.entry(label).or_default().push(&change.tenant);
         }
         let mut summary = String::new();
-        let mut left = self.turned.len();
+        let mut left = self.changes.len();
         for (label, tenants) in by_label {
             let mut mark = format!("{}{label}: ", if summary.is_empty() { "" } else { "; " });
             for tenant in tenants {
@@ -135,7 +137,7 @@ pub fn delta(
     tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<ReportReadiness> {
     let group = state.group_of_agent(agent).filter(|group| state.is_primary(group, agent))?;
-    let turned = tried.into_iter().filter_map(|(id, tried)| {
+    let changes = tried.into_iter().filter_map(|(id, tried)| {
         let tenant = state.tenants.get(&id)?;
         let is_here = tenant.placement.group == group.name;
         // Readiness applies only to active tenants that are placed on this group.
@@ -176,18 +178,18 @@ pub fn delta(
             ProbeOutcome::Not(cause, detail) => (Some(cause), detail),
         };
         let known = tenant.unready.as_ref().map(|unready| unready.cause);
-        let turned = ReadinessChange { tenant: id, cause, detail: clip(&detail, DETAIL_BYTES_MAX) };
-        (known != cause).then_some(turned)
+        let change = ReadinessChange { tenant: id, cause, detail: clip(&detail, DETAIL_BYTES_MAX) };
+        (known != cause).then_some(change)
     });
-    let turned: Vec<ReadinessChange> = turned.take(TURNED_MAX).collect();
-    (!turned.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, turned })
+    let changes: Vec<ReadinessChange> = changes.take(CHANGES_MAX).collect();
+    (!changes.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, changes })
 }
 
 /// Stores changes of readiness. A change is ignored if it is already stored, or if its tenant is not on the agent's
 /// group.
 pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Change, Refusal> {
-    if order.turned.len() > TURNED_MAX {
-        let why = format!("has {}; at most {TURNED_MAX} are allowed", order.turned.len());
+    if order.changes.len() > CHANGES_MAX {
+        let why = format!("has {}; at most {CHANGES_MAX} are allowed", order.changes.len());
         return Err(Refusal::field("turned", why));
     }
     let Some(group) = state.group_of_agent(&order.agent) else {
@@ -200,17 +202,17 @@ pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Ch
     let group = group.name.clone();
     let placed: BTreeSet<TenantId> = state.placed.get(&group).into_iter().flatten().cloned().collect();
     let mut change = Change::none();
-    for turned in order.turned {
-        let Some(tenant) = state.tenants.get(&turned.tenant).filter(|t| placed.contains(&t.id)) else {
+    for readiness in order.changes {
+        let Some(tenant) = state.tenants.get(&readiness.tenant).filter(|t| placed.contains(&t.id)) else {
             continue;
         };
-        if tenant.unready.as_ref().map(|unready| unready.cause) == turned.cause {
+        if tenant.unready.as_ref().map(|unready| unready.cause) == readiness.cause {
             continue;
         }
         let since = tenant.unready.as_ref().map_or(at, |unready| unready.since);
-        state.edit_tenant(&turned.tenant, at, |tenant| {
-            tenant.unready = turned.cause.map(|cause| {
-                Box::new(Unready { since, cause, detail: clip(&turned.detail, DETAIL_BYTES_MAX) })
+        state.edit_tenant(&readiness.tenant, at, |tenant| {
+            tenant.unready = readiness.cause.map(|cause| {
+                Box::new(Unready { since, cause, detail: clip(&readiness.detail, DETAIL_BYTES_MAX) })
             });
             Ok(())
         })?;

@@ -190,7 +190,7 @@ fn a_policy_change_invalidates_pending_commands_only_if_a_person_sent_them() {
     let fence = Command::FenceGroup { group: name("vn-1") };
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());
     let of_agent = world.entry(Actor::Principal("spiffe://hospital/agent/vn-1".into()), None, fence.clone());
-    let of_controller = world.entry(Actor::Pilot, None, fence);
+    let of_controller = world.entry(Actor::Controller, None, fence);
     assert!(world.say(apply_policy("p", "text")).record.is_some());
     assert!(world.say(apply_policy("p", "text")).record.is_none());
     assert_eq!(world.run(of_person).outcome, Err(Refusal::PolicyChanged));

@@ -90,7 +90,7 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     assert!(!enrolls(&mut world, enroll(2, 2, Some("ehr"))));
     assert!(enrolls(&mut world, enroll(3, 3, None)));
     assert!(
-        world.state.principals[PODS].anew.is_some(),
+        world.state.principals[PODS].reenrolled_at.is_some(),
         "the new enrollment must be recorded, or certificates from before the revocation would work again"
     );
 }

@@ -269,7 +269,7 @@ fn a_revocation_from_an_earlier_release_is_completed_as_far_as_the_records_go() 
     world.say(Command::RevokePrincipal { principal: id("person/vera") }).outcome.unwrap();
     let known = [(NodeId(1), Versions::KNOWN)].into();
     world
-        .say_as(Actor::Pilot, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
+        .say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
         .outcome
         .unwrap();
 

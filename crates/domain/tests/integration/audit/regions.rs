@@ -75,7 +75,7 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     world.now += HOUR;
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
     let raise = Command::RaiseVersion(RaiseVersion { to: version::RELEASE_0_5, known });
-    world.say_as(Actor::Pilot, raise).outcome.unwrap();
+    world.say_as(Actor::Controller, raise).outcome.unwrap();
     assert_refused(assign(&mut world, "us"), "there is no store us");
     assign(&mut world, "vn").unwrap();
     world.say(Command::AuditStore(Order::UseRegional(used("vn"))));

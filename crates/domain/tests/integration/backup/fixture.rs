@@ -316,7 +316,7 @@ impl TestCluster {
         let due = self.due();
         let start = |due: schedule::Due| {
             let id = self.next_operation();
-            self.say_as(Actor::Pilot, Command::Backup(due.command(id.clone()))).outcome.unwrap();
+            self.say_as(Actor::Controller, Command::Backup(due.command(id.clone()))).outcome.unwrap();
             id
         };
         due.into_iter().map(start).collect()

@@ -228,7 +228,7 @@ fn a_registry_restore_clears_the_expiry_of_copies() {
         admin: crate::fixture::ADMIN.into(),
         salt: [7; 16],
         reason: String::new(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     };

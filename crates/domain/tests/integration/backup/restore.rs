@@ -208,7 +208,7 @@ fn a_registry_restore_ends_an_open_tenant_restore_instead_of_repeating_it() {
         admin: "spiffe://hospital/person/vera".into(),
         salt: [7; 16],
         reason: String::new(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     };

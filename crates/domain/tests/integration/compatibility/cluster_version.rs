@@ -46,7 +46,7 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
 
 fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
     let order = RaiseVersion { to, known: known(of) };
-    world.say_as(Actor::Pilot, Command::RaiseVersion(order))
+    world.say_as(Actor::Controller, Command::RaiseVersion(order))
 }
 
 /// A running node has the tenants' hashes cached, but a node that has just restarted does not. Both nodes must still

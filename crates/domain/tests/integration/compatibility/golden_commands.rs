@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken, Validity};
 use reeve_domain::access::role::Role;
 use reeve_domain::audit::Seed;
-use reeve_domain::cluster::bootstrap::BootstrapCluster as Founding;
+use reeve_domain::cluster::bootstrap::BootstrapCluster;
 use reeve_domain::cluster::version::{self, RaiseVersion};
 use reeve_domain::group::config::SettingState;
 use reeve_domain::group::replication::commands::Action;
@@ -60,7 +60,7 @@ fn commands() -> Vec<Command> {
         ..Facts::default()
     };
     vec![
-        Command::Found(Founding {
+        Command::Bootstrap(BootstrapCluster {
             cluster: name("hospital"),
             cluster_id: "c-1".into(),
             root_ca_pem: "root".into(),
@@ -156,7 +156,7 @@ fn commands() -> Vec<Command> {
             direction: Direction::Forward,
         }),
         Command::CancelOperation(Cancel { operation, reason: "by mistake".into() }),
-        Command::Witness(AuditOnly {
+        Command::AuditOnly(AuditOnly {
             action: "credential.read".into(),
             resource: AuditResource::Tenant(tenant.clone()),
             tenant: Some(tenant),
@@ -200,9 +200,9 @@ fn commands() -> Vec<Command> {
         Command::ReportReadiness(ReportReadiness {
             agent: name("vn-1"),
             epoch: Epoch(2),
-            turned: vec![ReadinessChange {
+            changes: vec![ReadinessChange {
                 tenant: TenantId::from_random(1),
-                cause: Some(Cause::TurnedAway),
+                cause: Some(Cause::LoginRefused),
                 detail: "28P01".into(),
             }],
         }),
@@ -219,7 +219,7 @@ fn commands() -> Vec<Command> {
             }],
             resolved: vec![AlertId::from_random(3)],
         }),
-        Command::NoteTold(MarkDelivered { through: Revision(12) }),
+        Command::MarkDelivered(MarkDelivered { through: Revision(12) }),
         Command::AcknowledgeAlert(alert::Acknowledge {
             alert: AlertId::from_random(3),
             note: "on my way".into(),
@@ -338,11 +338,11 @@ fn replication() -> Vec<(&'static str, Command)> {
 /// Samples of the fields that were added to existing commands.
 fn grown() -> Vec<(&'static str, Command)> {
     let found = commands().into_iter().find_map(|command| match command {
-        Command::Found(found) => Some(Command::Found(Founding { version: 2, ..found })),
+        Command::Bootstrap(found) => Some(Command::Bootstrap(BootstrapCluster { version: 2, ..found })),
         _ => None,
     });
     let scheduling = SchedulingOptions { queue: true, priority: Priority::Urgent };
-    let turned = commands().into_iter().filter_map(|command| match command {
+    let extended = commands().into_iter().filter_map(|command| match command {
         Command::CreateTenant(order) => {
             Some(("CreateTenant.turn", Command::CreateTenant(Create { turn: scheduling, ..order })))
         }
@@ -390,14 +390,14 @@ fn grown() -> Vec<(&'static str, Command)> {
         })),
         _ => None,
     });
-    let certificate = Command::Witness(AuditOnly {
+    let certificate = Command::AuditOnly(AuditOnly {
         action: "certificate.issue".into(),
         resource: AuditResource::Principal(ADMIN.into()),
         tenant: None,
         detail: "serial 01 client".into(),
         validity: Some(Validity { issued: Stamp(1_000), expires: Stamp(2_000) }),
     });
-    let mut grown: Vec<_> = turned.collect();
+    let mut grown: Vec<_> = extended.collect();
     grown.push(("Witness.validity", certificate));
     grown.push(("UpdateTenant.claims", claims.unwrap()));
     grown.extend(commands().into_iter().filter_map(|command| match command {
@@ -430,9 +430,9 @@ fn grown() -> Vec<(&'static str, Command)> {
     grown.extend(crate::group::encryption::commands().into_iter().skip(1));
     grown.extend(crate::audit::checkpoints::commands().into_iter().skip(1));
     grown.extend(commands().into_iter().find_map(|command| match command {
-        Command::Found(mut order) => {
+        Command::Bootstrap(mut order) => {
             (order.root_ca_key, order.version) = (Some(sealed("root")), 10);
-            Some(("Found.root_ca_key", Command::Found(order)))
+            Some(("Found.root_ca_key", Command::Bootstrap(order)))
         }
         _ => None,
     }));

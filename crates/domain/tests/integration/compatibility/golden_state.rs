@@ -132,12 +132,12 @@ fn busy() -> State {
         operation: OperationId::from_random(9),
         turn: SchedulingOptions { queue: true, priority: Priority::Urgent },
     }));
-    let turned =
-        ReadinessChange { tenant: tenant.clone(), cause: Some(Cause::TurnedAway), detail: "28P01".into() };
+    let change =
+        ReadinessChange { tenant: tenant.clone(), cause: Some(Cause::LoginRefused), detail: "28P01".into() };
     world.say(Command::ReportReadiness(ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: vec![turned],
+        changes: vec![change],
     }));
     let raised = RaisedAlert {
         tenant: None,
@@ -149,22 +149,22 @@ fn busy() -> State {
         detail: "of group vn-1".into(),
     };
     let report = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
-    world.say_as(Actor::Pilot, Command::ReportAlerts(report));
+    world.say_as(Actor::Controller, Command::ReportAlerts(report));
     world.say(Command::AcknowledgeAlert(alert::Acknowledge {
         alert: raised.id(),
         note: "on my way".into(),
         undo: false,
     }));
     let through = world.state.revision;
-    world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
+    world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
-    world.say_as(Actor::Pilot, Command::ReportAlerts(over));
+    world.say_as(Actor::Controller, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
     // Clear these fields, because the golden files are older than they are. The log in `replay.rs` covers them.
     world.state.identities = Default::default();
     world.state.readers = Default::default();
     world.state.location_history = Default::default();
-    world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
+    world.state.revision_bumps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
 }
 
@@ -201,11 +201,11 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         tokens,
         requests,
         heads,
-        leaps,
+        revision_bumps,
         findings,
         holders,
         alerts,
-        alerts_told,
+        alerts_delivered,
         // Covered by the next tests.
         schemas: _,
         schema_chunks: _,
@@ -275,14 +275,14 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         principals.len(),
         tokens.len(),
         heads.len(),
-        leaps.len(),
+        revision_bumps.len(),
         findings.len(),
         holders.len(),
         alerts.len(),
     ];
     assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
     assert!(revision.0 > 0 && clock.0 > 0 && *policy_rev > 0 && next_node.0 > 1 && cluster.version > 0);
-    assert!(alerts_told.is_some());
+    assert!(alerts_delivered.is_some());
     assert_ne!(requests, &Default::default());
     gold::check("state.v1/empty", &State::default());
 }
@@ -407,7 +407,7 @@ fn every_answer_is_read_as_it_was_written() {
             Answer::Region(name("vn")),
             Answer::Group(name("vn-1")),
             Answer::Principal("spiffe://hospital/svc/portal".into()),
-            Answer::Witnessed { shard: "fleet".into(), sequence: 9 },
+            Answer::Audited { shard: "fleet".into(), sequence: 9 },
             Answer::Alert(AlertId::from_random(3)),
             Answer::Schema(Box::default()),
             Answer::Rollout(RolloutId::from_random(1)),
@@ -480,5 +480,5 @@ fn every_refusal_is_read_as_it_was_written() {
 #[test]
 fn every_actor_is_read_as_it_was_written() {
     let principal = Actor::Principal(fixture::ADMIN.into());
-    gold::check_all("actor.v1", &[Actor::Founder, Actor::Pilot, Actor::Joiner, principal]);
+    gold::check_all("actor.v1", &[Actor::FirstNode, Actor::Controller, Actor::Joiner, principal]);
 }

@@ -17,15 +17,15 @@ use crate::fixture::{ADMIN, TestCluster, name};
 pub fn founded() -> TestCluster {
     let mut other = TestCluster::default();
     other.found(&["vn", "eu"]);
-    let Command::Found(found) = other.log.remove(0).command else {
+    let Command::Bootstrap(found) = other.log.remove(0).command else {
         panic!("the first entry is not the bootstrap")
     };
     let (newest, mut world) = (Versions::KNOWN.max, TestCluster { now: 1_000, ..TestCluster::default() });
     let found = BootstrapCluster { version: newest - 1, ..found };
-    world.say_as(Actor::Founder, Command::Found(found));
+    world.say_as(Actor::FirstNode, Command::Bootstrap(found));
     for to in [newest, newest + 1] {
         let known = BTreeMap::from([(NodeId(1), Versions { min: 1, max: newest })]);
-        world.say_as(Actor::Pilot, Command::RaiseVersion(RaiseVersion { to, known }));
+        world.say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to, known }));
     }
     world
 }

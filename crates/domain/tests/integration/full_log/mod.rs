@@ -193,9 +193,9 @@ fn queued_operations(world: &mut TestCluster) {
     world.create(10, "da-nang", "vn", None);
     world.create(11, "vinh", "vn", None);
     let begin = |serial| Command::BeginOperation(StartOperation { operation: operation(serial) });
-    world.say_as(Actor::Pilot, begin(11));
+    world.say_as(Actor::Controller, begin(11));
     limits(world, 8, 1, None);
-    world.say_as(Actor::Pilot, begin(11));
+    world.say_as(Actor::Controller, begin(11));
     limits(world, 8, 64, None);
     let scan = |serial, scheduling| {
         Command::ScanTenant(Scan { tenant: tenant(10), operation: operation(serial), turn: scheduling })
@@ -314,12 +314,12 @@ fn walls(world: &mut TestCluster) {
     }
     world.find("vn-1", vec![]);
     for (agent, epoch) in [("vn-1", 1), ("vn-1", 7), ("vn-9", 1)] {
-        let turned =
-            ReadinessChange { tenant: tenant(11), cause: Some(Cause::TurnedAway), detail: "28P01".into() };
+        let change =
+            ReadinessChange { tenant: tenant(11), cause: Some(Cause::LoginRefused), detail: "28P01".into() };
         world.say(Command::ReportReadiness(ReportReadiness {
             agent: name(agent),
             epoch: Epoch(epoch),
-            turned: vec![turned],
+            changes: vec![change],
         }));
     }
 }
@@ -340,18 +340,18 @@ fn alerts(world: &mut TestCluster) {
         let (note, undo) = (note.into(), false);
         Command::AcknowledgeAlert(alert::Acknowledge { alert, note, undo })
     };
-    world.say_as(Actor::Pilot, report(vec![raised], vec![]));
+    world.say_as(Actor::Controller, report(vec![raised], vec![]));
     world.say(acknowledge(id.clone(), "on my way"));
     world.say(acknowledge(id.clone(), "two\nlines"));
     world.say(acknowledge(id.clone(), &"x".repeat(201)));
     world.say(acknowledge(AlertId::from_random(9), ""));
-    world.say_as(Actor::Pilot, report(vec![], vec![id.clone()]));
+    world.say_as(Actor::Controller, report(vec![], vec![id.clone()]));
     world.say(acknowledge(id, "too late"));
     for _ in 0..2 {
         world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
     }
     for through in [world.state.revision, Revision(1_000_000)] {
-        world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
+        world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     }
 }
 

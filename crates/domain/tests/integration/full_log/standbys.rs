@@ -42,7 +42,7 @@ pub fn failover(world: &mut TestCluster) {
         world.say(Command::FenceGroup { group: name("vn-1") });
         let unfenced = world.say(Command::UnfenceGroup { group: name("vn-1") }).revision;
         for agent in ["vn-3", "vn-2"] {
-            world.say_as(Actor::Pilot, confirm_admission(agent, unfenced));
+            world.say_as(Actor::Controller, confirm_admission(agent, unfenced));
         }
     }
 }

@@ -4,12 +4,12 @@
 //! `UPDATE=1` writes missing files, but never changes an existing file.
 #![allow(dead_code, reason = "each test uses only some of these helpers")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
 use std::path::{Path, PathBuf};
 
 use reeve_domain::digest;
-use serde::de::{DeserializeOwned, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize, forward_to_deserialize_any};
 
 const BYTES_PER_LINE: usize = 40;
@@ -62,9 +62,14 @@ pub fn check_all<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str
     assert_eq!(files, shown.len(), "{name}: a golden file has no variant");
 }
 
-pub fn variant_name<T: Debug>(value: &T) -> String {
-    let text = format!("{value:?}");
-    text.split([' ', '(', '{']).next().unwrap().to_owned()
+/// The serialized name of an enum's variant.
+pub fn variant_name<T: Serialize>(value: &T) -> String {
+    let bytes = rmp_serde::to_vec_named(value).unwrap();
+    // A variant without data is a string. Any other variant is a map with one entry.
+    rmp_serde::from_slice::<String>(&bytes).unwrap_or_else(|_| {
+        let map: BTreeMap<String, IgnoredAny> = rmp_serde::from_slice(&bytes).unwrap();
+        map.into_keys().next().unwrap()
+    })
 }
 
 fn unhex(text: &str) -> Vec<u8> {

@@ -71,7 +71,7 @@ fn switch_to(world: &mut TestCluster, target: &str) -> Applied {
 
 fn silence(world: &mut TestCluster, agent: &str) {
     let report = silence::Report { began: vec![name(agent)], ended: Vec::new() };
-    world.say_as(Actor::Pilot, Command::ReportSilence(report));
+    world.say_as(Actor::Controller, Command::ReportSilence(report));
 }
 
 fn plan(world: &TestCluster, reported: &[(&str, Role, u64)]) -> Option<Transition> {
@@ -87,7 +87,7 @@ fn commit(world: &mut TestCluster, transition: Transition) -> Applied {
         transition,
         unlogged_loss: None,
     };
-    world.say_as(Actor::Pilot, Command::AdvanceReplication(order))
+    world.say_as(Actor::Controller, Command::AdvanceReplication(order))
 }
 
 fn hand_over(to: &str, cause: Cause) -> Transition {
@@ -325,9 +325,9 @@ fn a_resumed_tenant_waits_for_confirmation_from_the_current_acting_agent() {
     let revision = world.suspend_and_resume(1).revision;
     switch_to(&mut world, "rds-2");
     assert!(resolution(&world.state, 1).is_changing_primary());
-    let former = world.say_as(Actor::Pilot, confirm_admission("rds-1", revision));
+    let former = world.say_as(Actor::Controller, confirm_admission("rds-1", revision));
     assert!(former.outcome.is_err() && !resolution(&world.state, 1).serves());
-    world.say_as(Actor::Pilot, confirm_admission("rds-2", revision));
+    world.say_as(Actor::Controller, confirm_admission("rds-2", revision));
     assert!(resolution(&world.state, 1).serves());
 }
 

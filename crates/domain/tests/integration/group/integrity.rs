@@ -37,7 +37,7 @@ pub fn add_to_log(world: &mut TestCluster) {
 }
 
 fn damage(world: &mut TestCluster, member: &str) {
-    let applied = world.say_as(Actor::Pilot, command(member, &[ONE], &[]));
+    let applied = world.say_as(Actor::Controller, command(member, &[ONE], &[]));
     applied.outcome.unwrap();
 }
 
@@ -49,7 +49,7 @@ fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<Strin
         reports.insert(name("vn-1"), [(ONE.to_owned(), check)].into(), now);
     }
     for change in integrity::plan(&world.state, &reports, now) {
-        let applied = world.say_as(Actor::Pilot, Command::ReportDamage(change));
+        let applied = world.say_as(Actor::Controller, Command::ReportDamage(change));
         applied.outcome.unwrap();
     }
     assert_eq!(integrity::plan(&world.state, &reports, now), []);

@@ -26,7 +26,7 @@ fn finding() -> Finding {
 }
 
 pub fn found() -> Command {
-    Command::Reverted(Order::Found { group: name("vn-1"), member: name("vn-1"), finding: finding() })
+    Command::Reverted(Order::Detected { group: name("vn-1"), member: name("vn-1"), finding: finding() })
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
@@ -35,7 +35,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     let resume = |requested| Order::Resume { group: group.clone(), requested, reason: "a snapshot".into() };
     for order in [
         Order::Mark { group: group.clone(), mark: mark.clone() },
-        Order::Found { group: group.clone(), member, finding: finding() },
+        Order::Detected { group: group.clone(), member, finding: finding() },
         resume(Requested::Replay),
         resume(Requested::FromHere),
         Order::End { group: group.clone(), mark },
@@ -65,7 +65,7 @@ fn sync(
     let review = reverted::review(&world.state, group(world), memory.take(), &report);
     *memory = review.remembered;
     if let Some(order) = review.order {
-        world.say_as(Actor::Pilot, Command::Reverted(order)).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::Reverted(order)).outcome.unwrap();
     }
     review.seen
 }
@@ -98,7 +98,7 @@ fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
     let (mut world, vn_1) = (archiving(), name("vn-1"));
     assert_eq!(version::since(&found()), version::RELEASE_0_4);
     assert_refused(resume(&mut world, Requested::FromHere), "has not gone back in time");
-    world.say_as(Actor::Pilot, found());
+    world.say_as(Actor::Controller, found());
     assert_eq!(world.alerting(Kind::ServerReverted), ["vn-1"]);
     assert!(!world.state.is_steady(&vn_1));
     assert!(reverted::explain(&world.state, group(&world)).unwrap().contains("--replay or --from-here"));
@@ -156,8 +156,8 @@ fn a_resume_uses_archives_that_are_in_the_store_but_unknown_to_the_registry() {
         let merged = in_store.clone().merge(in_registry.clone());
         assert_eq!((merged.seen, &merged), (at(3, 50), &in_registry.merge(in_store)));
         world.now += 2 * week_ms;
-        let order = Order::Found { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
-        world.say_as(Actor::Pilot, Command::Reverted(order));
+        let order = Order::Detected { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
+        world.say_as(Actor::Controller, Command::Reverted(order));
 
         let expected = match requested {
             Requested::Replay => Choice::Replay(ArchiveRef { epoch: Epoch(7), ..listed.archive }),
@@ -201,7 +201,7 @@ fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
         assert_eq!(found_in(&world, &promote("vn-1", 900)), None);
         assert_eq!(found_in(&world, &promote("vn-2", 100)), None, "a standby may lack the last WAL");
         let order = found_in(&world, &promote("vn-1", 100)).unwrap();
-        world.say_as(Actor::Pilot, Command::Reverted(order));
+        world.say_as(Actor::Controller, Command::Reverted(order));
         let blocks = |transition: Transition| {
             reverted::blocks(
                 &world.state,
@@ -250,7 +250,7 @@ fn a_standby_that_went_back_in_time_with_its_primary_needs_a_forced_failover() {
         assert_eq!(check(&world, primary, standby, now), (waits, None), "{primary:?} {standby} {now}");
     }
     let order = check(&world, Some(100), 100, 1_000).1.unwrap();
-    world.say_as(Actor::Pilot, Command::Reverted(order)).outcome.unwrap();
+    world.say_as(Actor::Controller, Command::Reverted(order)).outcome.unwrap();
     assert!(check(&world, Some(100), 100, 60_000).0);
     world.say(manage(Action::Failover { target: None, accept_data_loss: true })).outcome.unwrap();
     assert_eq!(check(&world, Some(100), 100, 60_000), (false, None));

@@ -195,7 +195,7 @@ impl ScriptRunner {
 
     fn say(&mut self, line: &str, applied: &Applied) {
         let outcome = match &applied.outcome {
-            Ok(answer) => format!("{answer:?}").split(['(', ' ']).next().unwrap().to_owned(),
+            Ok(answer) => crate::gold::variant_name(answer),
             Err(refusal) => format!("refused: {refusal}"),
         };
         let events: Vec<String> = applied.events.iter().map(event).collect();

@@ -21,7 +21,7 @@ fn alert(kind: Kind, subject: &str, count: u32, detail: &str) -> Alert {
         resolved: None,
         acknowledged: None,
         times: 1,
-        turned: Revision(1),
+        changed_at: Revision(1),
         modified: Revision(1),
     }
 }

@@ -65,7 +65,7 @@ impl Leader {
         }
         let evaluation = self.sees(world);
         let order = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
-        world.say_as(Actor::Pilot, Command::ReportAlerts(order.clone())).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::ReportAlerts(order.clone())).outcome.unwrap();
         Some(order)
     }
 
@@ -94,7 +94,11 @@ fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) 
     let order = ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: vec![ReadinessChange { tenant: TenantId::from_random(serial), cause, detail: String::new() }],
+        changes: vec![ReadinessChange {
+            tenant: TenantId::from_random(serial),
+            cause,
+            detail: String::new(),
+        }],
     };
     world.say(Command::ReportReadiness(order)).outcome.unwrap();
 }
@@ -135,7 +139,7 @@ fn an_open_alert_from_release_0_3_gets_the_tenant_field() {
 
     leader.after(&mut world, 62_000).expect("the field is added");
     let mut new = the(&world, Kind::TenantsNotReady, "vn-1");
-    assert_eq!(new.turned, old.turned, "the webhook is not called again");
+    assert_eq!(new.changed_at, old.changed_at, "the webhook is not called again");
     new.detail = format!("{} is named first", TenantId::from_random(2));
     assert_eq!(new.names(&world.state).tenant, tenant);
 }
@@ -145,7 +149,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
-    report_readiness(&mut world, 1, Some(Cause::TurnedAway));
+    report_readiness(&mut world, 1, Some(Cause::LoginRefused));
     assert_eq!(leader.after(&mut world, 40_000), None, "no alert yet, because the cause may be transient");
     leader.hears(&world);
     let report = leader.after(&mut world, 20_000).expect("the cause has lasted a minute");
@@ -159,7 +163,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     assert_eq!(alert.detail, format!("{} login refused", TenantId::from_random(1)));
     assert_eq!((alert.times, alert.raised), (1, Stamp(world.now)));
     let record = world.state.revision;
-    assert_eq!(alert.turned, record);
+    assert_eq!(alert.changed_at, record);
 
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "the alert is already open");
@@ -171,7 +175,11 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     leader.after(&mut world, 3_000).expect("the detail names the new cause");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(again.detail, format!("{} full", TenantId::from_random(1)));
-    assert_eq!((again.times, again.turned, again.raised), (1, alert.turned, alert.raised), "no new alert");
+    assert_eq!(
+        (again.times, again.changed_at, again.raised),
+        (1, alert.changed_at, alert.raised),
+        "no new alert"
+    );
     assert!(again.modified > alert.modified);
 
     report_readiness(&mut world, 2, Some(Cause::Full));
@@ -365,9 +373,9 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
 fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     let mut world = TestCluster::hospital();
     let report = ReportAlerts { raised: vec![raised(1, Kind::PostgresDown)], resolved: Vec::new() };
-    world.say_as(Actor::Pilot, Command::ReportAlerts(report.clone()));
+    world.say_as(Actor::Controller, Command::ReportAlerts(report.clone()));
     let id = report.raised[0].id();
-    let turned = world.state.alerts[&id].turned;
+    let changed_at = world.state.alerts[&id].changed_at;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
     let known = world.state.alerts[&id].acknowledged.clone().unwrap();
     let acknowledgement = (known.by.as_str(), known.note.as_str(), known.at);
@@ -375,7 +383,7 @@ fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     let before = world.state.revision;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
     assert_eq!(world.state.revision, before, "a repeat changes nothing");
-    assert_eq!(world.state.alerts[&id].turned, turned, "an acknowledgement sends no notification");
+    assert_eq!(world.state.alerts[&id].changed_at, changed_at, "an acknowledgement sends no notification");
     acknowledge(&mut world, &id, "", true).unwrap();
     assert_eq!(world.state.alerts[&id].acknowledged, None);
     let before = world.state.revision;
@@ -399,11 +407,11 @@ fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     assert_eq!(refused, Err(Refusal::AlertNotFound(unknown.to_string())));
 
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![id.clone()] };
-    world.say_as(Actor::Pilot, Command::ReportAlerts(over));
+    world.say_as(Actor::Controller, Command::ReportAlerts(over));
     assert!(world.state.alerts[&id].acknowledged.is_some(), "a resolved alert keeps its acknowledgement");
     let refused = acknowledge(&mut world, &id, "", false);
     assert!(matches!(refused, Err(Refusal::WrongState { .. })), "{refused:?}");
-    world.say_as(Actor::Pilot, Command::ReportAlerts(report));
+    world.say_as(Actor::Controller, Command::ReportAlerts(report));
     let again = &world.state.alerts[&id];
     assert_eq!((again.times, &again.acknowledged), (2, &None), "a new occurrence is unacknowledged");
 }
@@ -414,27 +422,27 @@ fn an_alert_that_worsens_is_delivered_again_and_loses_its_acknowledgement() {
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
         let raised = RaisedAlert { tenants: Vec::new(), count, detail: detail.to_owned(), ..raised(1, kind) };
         let order = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
-        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
         world.state.alerts[&raised.id()].clone()
     };
     let first = say(&mut world, Kind::TenantsNotReady, 2, "2, the first: a");
     acknowledge(&mut world, &first.id, "mine", false).unwrap();
     let better = say(&mut world, Kind::TenantsNotReady, 1, "b");
-    assert_eq!((better.turned, better.count), (first.turned, 1));
+    assert_eq!((better.changed_at, better.count), (first.changed_at, 1));
     assert!(better.acknowledged.is_some(), "an improvement keeps the acknowledgement");
     let worse = say(&mut world, Kind::TenantsNotReady, 3, "3, the first: a");
-    assert!(worse.turned > first.turned && worse.acknowledged.is_none() && worse.times == 1);
+    assert!(worse.changed_at > first.changed_at && worse.acknowledged.is_none() && worse.times == 1);
 
     let first = say(&mut world, Kind::IsolationFindingCritical, 1, "f_1");
     acknowledge(&mut world, &first.id, "mine", false).unwrap();
     let other = say(&mut world, Kind::IsolationFindingCritical, 1, "f_2");
     assert!(
-        other.turned > first.turned && other.acknowledged.is_none(),
+        other.changed_at > first.changed_at && other.acknowledged.is_none(),
         "a different critical finding counts as worse"
     );
     let warning = say(&mut world, Kind::IsolationFindingWarning, 1, "f_1");
     let same = say(&mut world, Kind::IsolationFindingWarning, 1, "f_2");
-    assert_eq!(same.turned, warning.turned);
+    assert_eq!(same.changed_at, warning.changed_at);
 }
 
 #[test]
@@ -461,10 +469,10 @@ fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
 fn raised_and_resolved_alerts_are_delivered_in_order() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
-        world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
+        world.say_as(Actor::Controller, Command::ReportAlerts(ReportAlerts { raised, resolved }));
     };
     let tell = |world: &mut TestCluster, through: Revision| {
-        world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through })).outcome
+        world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through })).outcome
     };
     let subjects = |world: &TestCluster| -> Vec<String> {
         undelivered(&world.state).iter().map(|alert| alert.subject.clone()).collect()
@@ -476,7 +484,7 @@ fn raised_and_resolved_alerts_are_delivered_in_order() {
     assert_eq!(subjects(&world), ["g-1"]);
     say(&mut world, vec![third.clone()], Vec::new());
     assert_eq!(subjects(&world), ["g-1", "g-2"]);
-    let through = undelivered(&world.state)[0].turned;
+    let through = undelivered(&world.state)[0].changed_at;
     tell(&mut world, through).unwrap();
     assert_eq!(subjects(&world), ["g-2"]);
     let before = world.state.revision;
@@ -499,7 +507,7 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
         (0..OPEN_MAX - 1).map(|serial| raised(serial, Kind::OperationStuck)).collect();
     for part in many.chunks(200) {
         let order = ReportAlerts { raised: part.to_vec(), resolved: Vec::new() };
-        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
     }
     let mut evaluation = AlertEvaluation::default();
     for new in [raised(9_001, Kind::CredentialOverdue), raised(9_002, Kind::PostgresDown)] {
@@ -515,12 +523,12 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     assert_eq!(report.raised, [raised(9_002, Kind::PostgresDown)]);
 
     let too_many = ReportAlerts { raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX], resolved: Vec::new() };
-    let refused = world.say_as(Actor::Pilot, Command::ReportAlerts(too_many)).outcome;
+    let refused = world.say_as(Actor::Controller, Command::ReportAlerts(too_many)).outcome;
     assert!(matches!(refused, Err(Refusal::BadField { .. })), "{refused:?}");
 
     for part in many.chunks(200) {
         let order = ReportAlerts { raised: Vec::new(), resolved: part.iter().map(RaisedAlert::id).collect() };
-        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
@@ -532,12 +540,12 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
                 raised: part.iter().filter(|_| !resolved).cloned().collect(),
                 resolved: part.iter().filter(|_| resolved).map(RaisedAlert::id).collect(),
             };
-            world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
+            world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
         }
     };
     begin(&mut world, false);
     let through = world.state.revision;
-    world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
+    world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     begin(&mut world, true);
     assert_eq!(undelivered(&world.state).len(), many.len());
 }

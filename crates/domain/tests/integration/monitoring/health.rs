@@ -11,7 +11,7 @@ use reeve_domain::monitoring::health::{
 use reeve_domain::monitoring::sequences::{Check, Usage};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::tenant::readiness::{
-    Cause, ProbeOutcome, ReadinessChange, ReportReadiness, TURNED_MAX, delta,
+    CHANGES_MAX, Cause, ProbeOutcome, ReadinessChange, ReportReadiness, delta,
 };
 use reeve_domain::tenant::resolve;
 use reeve_domain::{Actor, Applied, Command, Epoch, Event, OperationId, Refusal, Stamp, TenantId};
@@ -57,7 +57,8 @@ fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
 fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
     let mut world = TestCluster::hospital();
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), inside()), (tenant(2), inside())]).is_none());
-    let applied = tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())]);
+    let applied =
+        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused)), (tenant(2), inside())]);
     let applied = applied.expect("the readiness has changed");
     let events: Vec<_> = applied
         .events
@@ -67,14 +68,14 @@ fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
             _ => None,
         })
         .collect();
-    assert_eq!(events, [(tenant(1), Some(Cause::TurnedAway))]);
+    assert_eq!(events, [(tenant(1), Some(Cause::LoginRefused))]);
     let record = decode(&applied.record.unwrap().canonical).unwrap();
     assert_eq!(record.action, "tenant.readiness");
     assert_eq!(record.reason, format!("turned away: {}", tenant(1)));
     let since = unready(&world, 1).unwrap().1;
 
     assert!(
-        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(),
+        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused))]).is_none(),
         "nothing has changed"
     );
     tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::Full))]).unwrap();
@@ -87,7 +88,7 @@ fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
 
 #[test]
 fn the_audit_log_names_every_tenant_in_a_readiness_report() {
-    let turned = |serial: u64| ReadinessChange {
+    let change = |serial: u64| ReadinessChange {
         tenant: tenant(serial),
         cause: [None, Some(Cause::Full), Some(Cause::Schema)][serial as usize % 3],
         detail: "x".repeat(200),
@@ -95,7 +96,7 @@ fn the_audit_log_names_every_tenant_in_a_readiness_report() {
     let order = |many: usize| ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: (0..many as u64).map(turned).collect(),
+        changes: (0..many as u64).map(change).collect(),
     };
     let [a, b, c, d] = [0, 1, 2, 3].map(tenant);
     assert_eq!(order(4).summary(), format!("another schema version: {c}; full: {b}; ready: {a}, {d}"));
@@ -103,8 +104,8 @@ fn the_audit_log_names_every_tenant_in_a_readiness_report() {
         let ids = summary.split([' ', ',', ';']).filter(|word| TenantId::parse(word).is_ok());
         ids.collect::<BTreeSet<_>>().len()
     };
-    let all = order(TURNED_MAX).summary();
-    assert_eq!(named(&all), TURNED_MAX);
+    let all = order(CHANGES_MAX).summary();
+    assert_eq!(named(&all), CHANGES_MAX);
     assert!(!all.contains("more"), "{all}");
     // A very long summary is truncated, and ends with the number of tenants that it leaves out.
     let cut = order(5_000).summary();
@@ -141,12 +142,12 @@ fn a_tenant_is_not_ready_while_its_instance_has_a_later_epoch_than_the_registry(
 #[test]
 fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     let mut world = TestCluster::hospital();
-    let foreign = vec![(tenant(3), not(Cause::TurnedAway)), (tenant(9), not(Cause::Full))];
+    let foreign = vec![(tenant(3), not(Cause::LoginRefused)), (tenant(9), not(Cause::Full))];
     assert!(tell(&mut world, "vn-1", foreign).is_none());
     let order = |epoch, serial| ReportReadiness {
         agent: name("vn-1"),
         epoch,
-        turned: vec![ReadinessChange {
+        changes: vec![ReadinessChange {
             tenant: tenant(serial),
             cause: Some(Cause::Full),
             detail: "x".repeat(500),
@@ -165,7 +166,7 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))), "{:?}", applied.outcome);
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let many = ReportReadiness {
-        turned: vec![order(epoch, 1).turned[0].clone(); TURNED_MAX + 1],
+        changes: vec![order(epoch, 1).changes[0].clone(); CHANGES_MAX + 1],
         ..order(epoch, 1)
     };
     let applied = world.say_as(actor(), Command::ReportReadiness(many));
@@ -179,7 +180,7 @@ fn reports_on_a_suspended_tenant_are_ignored() {
     let mut world = TestCluster::hospital();
     let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
     world.say(suspend);
-    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none());
+    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused))]).is_none());
 }
 
 fn liveness(world: &TestCluster) -> AgentLiveness {

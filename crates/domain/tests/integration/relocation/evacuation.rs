@@ -68,7 +68,7 @@ pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     while let Some(group) = evacuation::due(&world.state).pop() {
         let operation = world.next_operation();
         let command = Command::Relocation(Relocation::AdvanceEvacuation(Advance { group, operation }));
-        world.say_as(Actor::Pilot, command).outcome.unwrap();
+        world.say_as(Actor::Controller, command).outcome.unwrap();
     }
     let entries = world.state.evacuations.values().flat_map(|e| &e.tenants);
     let running = entries.filter(|entry| entry.progress == Progress::Running);

@@ -38,7 +38,7 @@ fn fence(world: &mut TestCluster, is_fenced: bool) {
 
 fn supervise(world: &mut TestCluster) {
     for timeout in operation::plan::plan(&world.state, &world.liveness_of(&["vn-1"]), Stamp(world.now)) {
-        world.say_as(Actor::Pilot, Command::TimeoutStep(timeout)).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::TimeoutStep(timeout)).outcome.unwrap();
     }
 }
 
@@ -157,7 +157,7 @@ fn a_restored_registry_removes_no_leftover() {
         admin: ADMIN.into(),
         salt: [7; 16],
         reason: String::new(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     };

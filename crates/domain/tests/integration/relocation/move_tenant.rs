@@ -108,7 +108,8 @@ fn undoing_a_restore_appears_separately_in_the_history() {
 fn a_tenants_health_shows_that_writes_are_refused_while_an_offline_move_has_frozen_them() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
-    for (goal, is_frozen) in [(Goal::OpenDoors, false), (Goal::LoadDatabase, true), (Goal::DropRoles, false)]
+    for (goal, is_frozen) in
+        [(Goal::AddHbaRules, false), (Goal::LoadDatabase, true), (Goal::DropRoles, false)]
     {
         world.run_until(&moved, goal);
         let (own, limits) = (&world.state.tenants[&tenant(1)], health::AgeLimits { credential_ms: 0 });
@@ -140,7 +141,7 @@ fn a_failure_before_the_switch_leaves_the_tenant_where_it_was() {
     let before = world.state.tenants[&tenant(1)].placement.clone();
     for goal in [
         Goal::CreateRoles,
-        Goal::OpenDoors,
+        Goal::AddHbaRules,
         Goal::FreezeWrites,
         Goal::TakeBackup,
         Goal::LoadDatabase,
@@ -167,9 +168,9 @@ fn a_moved_tenant_is_restorable_from_the_archives_of_both_groups() {
     let operation = start(&mut world, Some("vn")).unwrap();
     for (goal, groups) in [
         (Goal::CreateRoles, "vn-1"),
-        (Goal::OpenDoors, "vn-1 vn-2"),
+        (Goal::AddHbaRules, "vn-1 vn-2"),
         (Goal::Audit, "vn-1 vn-2"),
-        (Goal::CloseDoors, "vn-2"),
+        (Goal::RemoveHbaRules, "vn-2"),
     ] {
         world.run_until(&operation, goal);
         assert_eq!(admitted(&world, &mut cache), groups, "{goal:?}");

@@ -206,7 +206,7 @@ fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) 
 fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
     let mut last = None;
     for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
-        last = Some(world.say_as(Actor::Pilot, Command::TimeoutStep(timeout)));
+        last = Some(world.say_as(Actor::Controller, Command::TimeoutStep(timeout)));
     }
     last
 }
@@ -660,7 +660,7 @@ fn a_registry_restore_unpauses_clients_and_refuses_the_agents_earlier_hold_reque
         admin: ADMIN.into(),
         salt: [7; 16],
         reason: String::new(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     };

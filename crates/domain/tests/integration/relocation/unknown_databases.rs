@@ -30,7 +30,7 @@ const LATE: u64 = 9;
 /// backup.
 fn restored() -> TestCluster {
     let mut world = lost();
-    world.state.leaps.push(RevisionBump { from: Revision(1), to: Revision(1) });
+    world.state.revision_bumps.push(RevisionBump { from: Revision(1), to: Revision(1) });
     world.state.cluster.version = RELEASE_0_4;
     world
 }
@@ -182,13 +182,13 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
     let mut world = restored();
     list(&mut world, Method::Server, &[1, 2, LATE], &[]);
     finish(&mut world);
-    for goal in [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Audit] {
+    for goal in [Goal::AdoptDatabase, Goal::AddHbaRules, Goal::Audit] {
         let operation = start_reclaim(&mut world, LATE).unwrap();
         world.run_until(&operation, goal);
         world.cancel(&operation).outcome.unwrap();
         while let Some(report) = world.step_report(&operation, Outcome::Done) {
             let (step, direction) = world.op(&operation).open_step().unwrap();
-            assert_eq!((step.goal, direction), (Goal::OpenDoors, Direction::Undo));
+            assert_eq!((step.goal, direction), (Goal::AddHbaRules, Direction::Undo));
             world.say_report(report).outcome.unwrap();
         }
         assert_eq!(world.op(&operation).status, Status::Undone);
@@ -336,7 +336,7 @@ fn a_tenant_that_was_being_created_is_recovered_if_its_database_is_complete() {
         send(&mut world, archived);
         world.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
         let from = world.state.revision.next();
-        world.state.leaps.push(RevisionBump { from, to: from });
+        world.state.revision_bumps.push(RevisionBump { from, to: from });
         world.state.cluster.version = RELEASE_0_4;
 
         let first = list(&mut world, Method::Server, &[1, 2, LATE], &[]);

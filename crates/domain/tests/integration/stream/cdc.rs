@@ -572,7 +572,7 @@ fn a_restored_registry_pauses_streams_and_skips_generations() {
         admin: ADMIN.into(),
         salt: [7; 16],
         reason: String::new(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     };

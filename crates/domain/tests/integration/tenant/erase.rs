@@ -173,7 +173,7 @@ fn the_receipt_lists_the_wal_archive_as_remaining_until_the_tenants_wal_is_repor
 
     // A registry that was restored from a backup does not know about WAL archives that began after that backup.
     let revision = world.state.revision;
-    world.state.leaps.push(RevisionBump { from: revision, to: revision });
+    world.state.revision_bumps.push(RevisionBump { from: revision, to: revision });
     for subject in ["WAL archive of group vn-1", "what a restore has forgotten"] {
         assert_eq!(fate(&world, 1, subject), Fate::NotChecked);
     }

@@ -75,7 +75,7 @@ fn advance(world: &mut TestCluster) -> Vec<TenantId> {
     let due = plan::due(&world.state);
     for (id, tenant) in due.clone() {
         let begin = Begin { id, tenant, operation: world.next_operation() };
-        world.say_as(Actor::Pilot, Command::Maintenance(Order::Begin(begin))).outcome.unwrap();
+        world.say_as(Actor::Controller, Command::Maintenance(Order::Begin(begin))).outcome.unwrap();
     }
     due.into_iter().map(|(_, tenant)| tenant).collect()
 }
@@ -125,9 +125,9 @@ fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_te
     assert!(run(&world).waiting.contains(&tenant(1)));
     world.finish(&backup);
 
-    world.say_as(Actor::Pilot, silence::command(&["vn-1"], &[]));
+    world.say_as(Actor::Controller, silence::command(&["vn-1"], &[]));
     assert_eq!(advance(&mut world), []);
-    world.say_as(Actor::Pilot, silence::command(&[], &["vn-1"]));
+    world.say_as(Actor::Controller, silence::command(&[], &["vn-1"]));
     let delete = world.start_delete(1, true).unwrap();
     assert_eq!(advance(&mut world), []);
     world.finish(&delete);

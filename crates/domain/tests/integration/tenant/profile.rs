@@ -105,7 +105,7 @@ fn a_restored_registry_takes_a_groups_newer_time_zone_from_its_primary() {
     status.settings.get_mut("timezone").unwrap().running = "Asia/Tokyo".to_owned();
     status.revision = Revision(1_000_000);
     facts.config = Some(status);
-    world.state.leaps.push(RevisionBump { from: Revision(1), to: Revision(1) });
+    world.state.revision_bumps.push(RevisionBump { from: Revision(1), to: Revision(1) });
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
     let kept = &world.state.group_configs[&name("vn-1")].settings;
     assert_eq!((kept.len(), kept["timezone"].value.as_str()), (1, "Asia/Tokyo"));

@@ -124,8 +124,8 @@ fn an_undeleted_tenant_gets_everything_back() {
 fn nothing_new_is_stored_while_a_node_may_run_release_0_4() {
     let mut world = customised();
     world.state.cluster.version = RELEASE_0_4;
-    let said = record(&world.state, 1).said;
-    assert_eq!(said.clone().without_registered(), said);
+    let body = record(&world.state, 1).body;
+    assert_eq!(body.clone().without_registered(), body);
     run(&mut world, make_copy(1, 7, Point::Latest));
     assert_eq!(quota_of(&world.state, &tenant(7)), None);
     delete(&mut world);
@@ -207,7 +207,7 @@ fn records_of_one_revision_from_agents_of_two_releases_do_not_conflict() {
     let (snapshot, world) = (cluster().state, customised());
     let full = record(&world.state, 1);
     let older =
-        Statement { agent: name("a-standby"), said: full.said.clone().without_registered(), ..full.clone() };
+        Statement { agent: name("a-standby"), body: full.body.clone().without_registered(), ..full.clone() };
     let (restored, _) = merged(&snapshot, vec![older, full]);
     assert!(restored.tenants[&tenant(1)].dispute.is_none());
     assert_eq!(quota_of(&restored, &tenant(1)), Some(QUOTA));

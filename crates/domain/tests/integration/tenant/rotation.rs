@@ -89,7 +89,7 @@ fn liveness(world: &TestCluster) -> AgentLiveness {
 fn run_controller(world: &mut TestCluster) -> usize {
     let commands = plan(&world.state, &liveness(world), Stamp(world.now));
     for timeout in commands.iter().cloned() {
-        let done = world.say_as(Actor::Pilot, Command::TimeoutStep(timeout));
+        let done = world.say_as(Actor::Controller, Command::TimeoutStep(timeout));
         assert!(done.outcome.is_ok(), "{:?}", done.outcome);
     }
     commands.len()

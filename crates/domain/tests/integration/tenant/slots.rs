@@ -114,7 +114,7 @@ fn each_operation_that_ends_a_database_tells_its_steps_whether_they_may_drop_slo
         let of_move = [Goal::FreezeWrites, Goal::ConfirmFreeze, Goal::RetireDatabase];
         assert_eq!(looking_steps(&mut world, move_offline, accepts), of_move);
         assert_eq!(looking_steps(&mut world, go_back, accepts), [Goal::FreezeWrites, Goal::RetireDatabase]);
-        assert_eq!(looking_steps(&mut world, delete, accepts), [Goal::CloseDoors, Goal::DropDatabase]);
+        assert_eq!(looking_steps(&mut world, delete, accepts), [Goal::RemoveHbaRules, Goal::DropDatabase]);
     }
 }
 

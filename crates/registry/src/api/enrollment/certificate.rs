@@ -113,7 +113,7 @@ async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -
         }
         _ => policy::for_joiner(&state, &call.caller),
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(witness))).await?;
+    ctx.propose(call, permit, Intent::new(Command::AuditOnly(witness))).await?;
     Ok(())
 }
 

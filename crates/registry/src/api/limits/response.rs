@@ -59,7 +59,7 @@ impl ResponseLimits {
     }
 
     /// Wraps the bytes so that the permits are released only when the last byte is dropped.
-    fn carry(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
+    fn hold_permits(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
             large => large,
@@ -127,7 +127,7 @@ impl http_body::Body for CountedBody {
             end => return Poll::Ready(end),
         };
         let bytes = match (frame.into_data(), self.answer.take()) {
-            (Ok(bytes), Some((answer, call_permit))) => answer.carry(bytes, call_permit),
+            (Ok(bytes), Some((answer, call_permit))) => answer.hold_permits(bytes, call_permit),
             (Ok(bytes), None) => Ok(bytes),
             (Err(trailers), _) => return Poll::Ready(Some(Ok(trailers))),
         };

@@ -103,7 +103,7 @@ impl HandlerContext {
             answer => answer,
         });
         match answer {
-            Ok(LeaderResponse::Carried(answer)) => {
+            Ok(LeaderResponse::Payload(answer)) => {
                 let answer = A::decode(answer.as_slice());
                 answer.map_err(|error| status::internal("decoding the leader's response", &error))
             }
@@ -115,11 +115,11 @@ impl HandlerContext {
     fn forwarded_request<Q: Message>(&self, call: &AdmittedCall, wire: &Q) -> Result<LeaderRequest, Status> {
         let caller = policy::write_caller(&call.caller);
         let timeout = call.deadline.saturating_duration_since(Instant::now());
-        Ok(LeaderRequest::Carry(ForwardedCall {
+        Ok(LeaderRequest::Forward(ForwardedCall {
             rpc: call.rpc.path().to_owned(),
             caller: caller.map_err(|error| status::internal("encoding the caller's identity", &error))?,
             message: wire.encode_to_vec(),
-            patience_ms: timeout.min(TIMEOUT_MAX).as_millis() as u64,
+            timeout_ms: timeout.min(TIMEOUT_MAX).as_millis() as u64,
             trace_id: call.trace_id.clone(),
             reason: call.reason.clone(),
             accepted: if forwards_reviews(&self.state()) { call.accepted.to_string() } else { String::new() },
@@ -170,10 +170,10 @@ impl ForwardedCallExecutor {
 
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
-    async fn carry(&self, forwarded: ForwardedCall) -> LeaderResponse {
+    async fn handle_forwarded(&self, forwarded: ForwardedCall) -> LeaderResponse {
         let review = SharedReview::default();
         let response = match self.execute(forwarded, review.clone()).await {
-            Ok(answer) => LeaderResponse::Carried(answer),
+            Ok(answer) => LeaderResponse::Payload(answer),
             Err(status) => LeaderResponse::Failed(status.into()),
         };
         let review = review.take();
@@ -191,7 +191,7 @@ impl ForwardedCallExecutor {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
         let caller = policy::read_caller(&forwarded.caller).map_err(|refusal| convert::refusal(&refusal))?;
-        let timeout = Duration::from_millis(forwarded.patience_ms).min(TIMEOUT_MAX);
+        let timeout = Duration::from_millis(forwarded.timeout_ms).min(TIMEOUT_MAX);
         let call = AdmittedCall {
             rpc,
             caller,
@@ -376,7 +376,7 @@ mod tests {
             rpc: rpc.path().to_owned(),
             caller: Vec::new(),
             message,
-            patience_ms: 0,
+            timeout_ms: 0,
             trace_id: String::new(),
             reason: String::new(),
             accepted: String::new(),

@@ -144,7 +144,7 @@ impl TailCursor {
         let mut start = self.head(state).saturating_sub(count) + 1;
         // Each revision has one record, except for the range of revisions that a restore of the registry skips. Move
         // the start back by the length of each skipped range.
-        for skipped in state.leaps.iter().rev().filter(|_| self.shard == ALL) {
+        for skipped in state.revision_bumps.iter().rev().filter(|_| self.shard == ALL) {
             if start <= skipped.to.0 {
                 start = start.saturating_sub(skipped.to.0 - skipped.from.0 + 1);
             }
@@ -291,7 +291,7 @@ mod tests {
         // Records exist for revisions 1 to 5, 100, 101, 200 and 201.
         let state = State {
             revision: Revision(201),
-            leaps: vec![skipped(6, 99), skipped(102, 199)],
+            revision_bumps: vec![skipped(6, 99), skipped(102, 199)],
             ..State::default()
         };
         let request = v1::TailRecordsRequest { shard: ALL.into(), ..Default::default() };

@@ -178,7 +178,7 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
 /// Whether the filter is empty, or names an actor that is not a principal.
 fn is_other_actor(person: &str) -> bool {
     let person = person.trim().to_lowercase();
-    let fixed = ["", "anonymous", "postgres", Actor::Pilot.name(), Actor::Joiner.name()];
+    let fixed = ["", "anonymous", "postgres", Actor::Controller.name(), Actor::Joiner.name()];
     fixed.contains(&person.as_str())
         || ["os:", "role:", "user:", "t_", "reeve_"].iter().any(|start| person.starts_with(start))
 }

@@ -85,7 +85,7 @@ impl IntegrityService for IntegrityHandler {
             validity: None,
         };
         let request_time = Some(time::timestamp(wall()));
-        let intent = Intent::new(Command::Witness(record));
+        let intent = Intent::new(Command::AuditOnly(record));
         self.ctx.propose(&call, permit, intent).await?;
         for member in &group.members {
             let names = databases.iter().map(|tenant| name_of(*tenant).to_owned());

@@ -73,7 +73,7 @@ async fn find(
 async fn ask(ctx: &HandlerContext, call: &AdmittedCall, agent: &Name) -> Option<v1::ForeignSlots> {
     let request = LeaderRequest::Slots(agent.clone());
     match timeout_at(call.deadline - MARGIN, ask_leader(&ctx.node.consensus, &request)).await {
-        Ok(Ok(LeaderResponse::Carried(bytes))) => v1::ForeignSlots::decode(bytes.as_slice()).ok(),
+        Ok(Ok(LeaderResponse::Payload(bytes))) => v1::ForeignSlots::decode(bytes.as_slice()).ok(),
         _ => None,
     }
 }

@@ -92,7 +92,7 @@ impl TestNode {
             peer_address: "127.0.0.1:7401".into(),
             version: reeve_domain::Versions::KNOWN.max,
         };
-        propose(&node, Actor::Founder, Command::Found(found)).await;
+        propose(&node, Actor::FirstNode, Command::Bootstrap(found)).await;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

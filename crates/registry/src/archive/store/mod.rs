@@ -145,8 +145,8 @@ impl Store {
         self.is_checked.store(true, Ordering::Relaxed);
     }
 
-    pub fn leaps(&self) -> Vec<(u64, u64)> {
-        self.known.lock().leaps.to_pairs()
+    pub fn revision_bumps(&self) -> Vec<(u64, u64)> {
+        self.known.lock().revision_bumps.to_pairs()
     }
 
     /// Returns `revision`. If a restore skipped `revision`, returns the first revision after the skipped range instead.

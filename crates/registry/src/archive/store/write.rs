@@ -165,18 +165,18 @@ impl Store {
         Ok(true)
     }
 
-    /// Extends the coverage to `revision`, and records any absent revisions as gaps. The revisions in `leaps` are not
-    /// gaps, because a restore skipped them and they never existed.
-    pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
+    /// Extends the coverage to `revision`, and records any absent revisions as gaps. The revisions in `revision_bumps`
+    /// are not gaps, because a restore skipped them and they never existed.
+    pub fn reach(&self, revision: u64, revision_bumps: &[(u64, u64)]) -> Result<(), ArchiveError> {
         let mut known = self.known.lock().clone();
-        let before = known.leaps.clone();
-        for (from, to) in leaps {
-            known.leaps.add(*from, *to);
+        let before = known.revision_bumps.clone();
+        for (from, to) in revision_bumps {
+            known.revision_bumps.add(*from, *to);
         }
-        if revision <= known.last && known.leaps == before {
+        if revision <= known.last && known.revision_bumps == before {
             return Ok(());
         }
-        known.leave_out_leaps();
+        known.exclude_revision_bumps();
         if revision > known.last {
             known.miss(known.last + 1, revision);
             known.last = revision;

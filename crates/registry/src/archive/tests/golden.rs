@@ -13,11 +13,12 @@ fn changes() -> Vec<Change> {
     let found = include_str!("../../../../domain/tests/golden/v1/Found.hex");
     let region = include_str!("../../../../domain/tests/golden/v1/CreateRegion.hex");
     let mut changes = Vec::new();
-    for (text, actor) in [(found, reeve_domain::Actor::Founder), (region, reeve_domain::Actor::Pilot)] {
+    for (text, actor) in [(found, reeve_domain::Actor::FirstNode), (region, reeve_domain::Actor::Controller)]
+    {
         let text: String = text.split_whitespace().collect();
         let mut entry: reeve_domain::Entry = reeve_codec::entry::decode(&hex::decode(text).unwrap()).unwrap();
         (entry.actor, entry.request) = (actor, None);
-        if let Command::Found(found) = &mut entry.command {
+        if let Command::Bootstrap(found) = &mut entry.command {
             found.version = version::OLDEST;
         }
         let applied = apply(&mut state, &entry);

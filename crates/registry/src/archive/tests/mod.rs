@@ -302,7 +302,7 @@ fn revisions_that_a_restore_skipped_are_not_a_gap() {
     fleet.revision += 1_000_000;
     let after = fleet.changes(3);
     let mut state = State::clone(&fleet.state());
-    state.leaps = vec![RevisionBump { from: Revision(5), to: Revision(1_000_004) }];
+    state.revision_bumps = vec![RevisionBump { from: Revision(5), to: Revision(1_000_004) }];
     let state = Arc::new(state);
     let follow = |archive: &Archive| {
         let state = state.clone();

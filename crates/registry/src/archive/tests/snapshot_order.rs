@@ -41,7 +41,7 @@ fn open(folder: &Path) -> (Archive, StandaloneStateMachine) {
 fn bootstrap_command() -> Command {
     let parts = Parts { kid: "k", version: 1, nonce: &[], aad: "", ciphertext: &[] };
     let key = Sealed::new(parts).unwrap();
-    Command::Found(BootstrapCluster {
+    Command::Bootstrap(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
@@ -61,11 +61,11 @@ fn bootstrap_command() -> Command {
 async fn apply(machine: &mut StandaloneStateMachine, indexes: std::ops::Range<u64>) {
     for index in indexes {
         let (actor, command) = match index {
-            1 => (Actor::Founder, bootstrap_command()),
+            1 => (Actor::FirstNode, bootstrap_command()),
             _ => {
                 let region =
                     Region { name: Name::parse(&format!("r{index}")).unwrap(), display_name: String::new() };
-                (Actor::Pilot, Command::CreateRegion(region))
+                (Actor::Controller, Command::CreateRegion(region))
             }
         };
         let entry = Entry {

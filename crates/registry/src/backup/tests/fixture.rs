@@ -44,8 +44,8 @@ impl TestRegistry {
         let issuing = ca::issuing(&root, "hospital", later).unwrap();
         let seal = |aad: &str, plain: &[u8]| key().seal(aad, plain).unwrap();
         world.say(
-            Actor::Founder,
-            Command::Found(BootstrapCluster {
+            Actor::FirstNode,
+            Command::Bootstrap(BootstrapCluster {
                 cluster: Name::parse("hospital").unwrap(),
                 cluster_id: "c-1".into(),
                 root_ca_pem: root.cert_pem.clone(),
@@ -76,7 +76,7 @@ impl TestRegistry {
                 external: false,
             }));
         }
-        world.ask(Command::Witness(AuditOnly {
+        world.ask(Command::AuditOnly(AuditOnly {
             action: "snapshot.save".into(),
             resource: AuditResource::Cluster,
             tenant: None,

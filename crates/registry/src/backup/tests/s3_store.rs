@@ -54,7 +54,7 @@ fn name(kept: SlotOutcome) -> String {
 fn large() -> TestRegistry {
     let mut world = TestRegistry::busy();
     for _ in 0..36 {
-        world.ask(Command::Witness(AuditOnly {
+        world.ask(Command::AuditOnly(AuditOnly {
             action: "snapshot.save".into(),
             resource: AuditResource::Cluster,
             tenant: None,

@@ -22,7 +22,7 @@ use crate::mixed_version::{NEW, RELEASE};
 /// The node that bootstrapped the cluster. This fault never damages that node, because the check in `come_back` would
 /// fail. `come_back` expects the `join` command to refuse the damaged node's folder as already used, but `join` does
 /// not recognize the bootstrap node's folder as used.
-const FOUNDER: u64 = 1;
+const FIRST_NODE: u64 = 1;
 
 /// Damages one node. That node may have to rejoin under a new id, so this function does nothing and returns false if
 /// the fleet has no spare node id left.
@@ -32,7 +32,7 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     }
     // Wait until all nodes are voters, so that the cluster survives the loss of any one node.
     world.fleet.wait_whole().await?;
-    let others = world.others(FOUNDER);
+    let others = world.others(FIRST_NODE);
     let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
     // Seed a separate random generator for choosing the file and the bit. This takes exactly one value from the
     // shared generator, so later faults do not depend on how many files the node has.

@@ -35,7 +35,7 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     let exported = until("the agent to store all records", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());
-        let is_gone = all.any(|exported| matches!(exported.said, StatementBody::Gone(_)));
+        let is_gone = all.any(|exported| matches!(exported.body, StatementBody::Gone(_)));
         Ok(is_gone.then_some(export))
     })
     .await?;
@@ -118,7 +118,7 @@ async fn changes_missing_from_a_stale_data_folder_are_recovered_from_the_agents_
             StatementBody::Hosts(hosted) => hosted.id.as_str() == behind && hosted.status == Status::Active,
             StatementBody::Group(_) | StatementBody::Gone(_) => false,
         };
-        Ok(all.any(|exported| is_active(&exported.said)).then_some(()))
+        Ok(all.any(|exported| is_active(&exported.body)).then_some(()))
     })
     .await?;
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;

@@ -41,7 +41,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
 
     others.iter().for_each(|other| net.cut(*other, id));
     let write = at(&world, id, |leader| async move {
-        let entry = entry(Actor::Pilot, Some("last"), region("last"));
+        let entry = entry(Actor::Controller, Some("last"), region("last"));
         leader.propose(entry, now() + 5 * STEP).await.is_ok()
     });
     sleep(STEP).await;

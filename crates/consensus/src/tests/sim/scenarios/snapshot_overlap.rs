@@ -39,7 +39,7 @@ async fn snapshot_of(leader: Consensus) -> (Vote, SnapshotOf<C, SnapshotFile>) {
 
 async fn write_three(leader: &Consensus) {
     for name in ["one", "two", "three"] {
-        let entry = entry(Actor::Pilot, None, client::region(name));
+        let entry = entry(Actor::Controller, None, client::region(name));
         let written = leader.propose(entry, now() + STALL).await;
         written.expect("two nodes are a quorum");
     }
@@ -169,7 +169,7 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     for (name, last_to_take_it) in [("one", other), ("two", unheard)] {
         let world = world.clone();
         aside(async move {
-            let entry = entry(Actor::Pilot, None, client::region(name));
+            let entry = entry(Actor::Controller, None, client::region(name));
             let write = |leader: Consensus| async move { leader.propose(entry, now() + STALL).await };
             world.at(id, write).await;
         });

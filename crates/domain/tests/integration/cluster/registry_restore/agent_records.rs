@@ -44,7 +44,7 @@ impl AgentStore {
             bodies.extend(ids.iter().filter(is_changed).filter_map(|id| of_tenant(state, &group.name, id)));
             for body in bodies {
                 let statement = state_to(state, &group.primary, state.clock, body);
-                let key = (group.primary.to_string(), statement.said.subject());
+                let key = (group.primary.to_string(), statement.body.subject());
                 if self
                     .records
                     .get(&key)
@@ -63,11 +63,11 @@ impl AgentStore {
 }
 
 fn is_gone(statement: &Statement) -> bool {
-    matches!(statement.said, StatementBody::Gone(_))
+    matches!(statement.body, StatementBody::Gone(_))
 }
 
 fn order(statements: Vec<Statement>) -> Restore {
-    let ids = statements.iter().filter_map(|statement| match statement.said.subject() {
+    let ids = statements.iter().filter_map(|statement| match statement.body.subject() {
         Subject::Tenant(id) => Some(id),
         Subject::Group(_) => None,
     });
@@ -79,7 +79,7 @@ fn order(statements: Vec<Statement>) -> Restore {
         salt: [7; 16],
         reason: "from a copy".into(),
         audit_keys: ids.map(|id| (id.clone(), sealed(&format!("audit_key/{id}")))).collect(),
-        heard: statements,
+        agent_records: statements,
         seed: [9; 16],
     }
 }
@@ -157,7 +157,7 @@ fn records_older_than_the_snapshot_are_ignored() {
     kept.hear(&other.state);
     let mut forged = kept.all();
     for statement in &mut forged {
-        if let StatementBody::Hosts(hosted) = &mut statement.said {
+        if let StatementBody::Hosts(hosted) = &mut statement.body {
             hosted.placement.number = hosted.placement.number.next();
         }
     }
@@ -259,11 +259,11 @@ fn a_tenant_is_fenced_if_its_records_conflict_or_show_two_hosts_or_an_older_plac
     let changed =
         |change: &dyn Fn(&mut Statement, &mut reeve_domain::cluster::agent_record::HostedTenant)| {
             let mut statement = vn.clone();
-            let StatementBody::Hosts(mut hosted) = statement.said.clone() else {
+            let StatementBody::Hosts(mut hosted) = statement.body.clone() else {
                 panic!("not a record of a hosted tenant")
             };
             change(&mut statement, &mut hosted);
-            statement.said = StatementBody::Hosts(hosted);
+            statement.body = StatementBody::Hosts(hosted);
             statement
         };
     let other = changed(&|statement, hosted| {
@@ -405,8 +405,8 @@ proptest! {
 
         // Each tenant is at least as new as all of its records, or is fenced, or is known to be deleted.
         for statement in &statements {
-            let Subject::Tenant(id) = statement.said.subject() else { continue };
-            match (state.tenants.get(&id), &statement.said) {
+            let Subject::Tenant(id) = statement.body.subject() else { continue };
+            match (state.tenants.get(&id), &statement.body) {
                 (Some(tenant), StatementBody::Hosts(hosted)) => prop_assert!(
                     tenant.dispute.is_some()
                         || (tenant.placement.number > hosted.placement.number
@@ -489,28 +489,28 @@ fn numbers() -> [(&'static str, SetNumber); 6] {
             statement.at = Stamp(number);
             true
         }),
-        ("epoch", |statement, number| match &mut statement.said {
+        ("epoch", |statement, number| match &mut statement.body {
             StatementBody::Group(hosting) => {
                 hosting.group.epoch = Epoch(number);
                 true
             }
             _ => false,
         }),
-        ("placement number", |statement, number| match &mut statement.said {
+        ("placement number", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.placement.number = PlacementNumber(number);
                 true
             }
             _ => false,
         }),
-        ("credential's version", |statement, number| match &mut statement.said {
+        ("credential's version", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.credential.version = number;
                 true
             }
             _ => false,
         }),
-        ("time of creation", |statement, number| match &mut statement.said {
+        ("time of creation", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.created = Stamp(number);
                 true
@@ -541,7 +541,7 @@ fn an_implausible_number_fails_the_restore_cleanly_and_the_error_names_the_recor
                 set(&mut statements[at], absurd);
                 let mut state = snapshot.clone();
                 let refused = restore(&mut state, snapshot.clock, order(statements.clone())).unwrap_err();
-                let subject = statements[at].said.subject().to_string();
+                let subject = statements[at].body.subject().to_string();
                 for expected in [what, &subject, "vn-1", &absurd.to_string()] {
                     assert!(refused.to_string().contains(expected), "{expected}: {refused}");
                 }

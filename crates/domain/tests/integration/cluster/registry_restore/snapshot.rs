@@ -19,7 +19,7 @@ fn order(cluster: &str) -> Restore {
         admin: "spiffe://hospital/person/vera".into(),
         salt: [7; 16],
         reason: "from a copy".into(),
-        heard: Vec::new(),
+        agent_records: Vec::new(),
         audit_keys: Default::default(),
         seed: [9; 16],
     }
@@ -44,7 +44,7 @@ fn a_restore_bumps_every_counter_and_a_later_restore_bumps_it_further() {
     let before = busy().state;
     let (first, node) = restored(&before, before.clock);
     assert!(first.revision.0 >= before.revision.0 + REVISION_BUMP_MIN);
-    let revision_bump = first.leaps[0];
+    let revision_bump = first.revision_bumps[0];
     assert_eq!((revision_bump.from, revision_bump.to.next()), (before.revision.next(), first.revision));
     for (group, was) in first.groups.values().zip(before.groups.values()) {
         assert!(group.epoch.0 >= was.epoch.0 + REVISION_BUMP_MIN, "{group:?}");

@@ -30,7 +30,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
     let mut world = TestCluster::with_regions(&["vn"]);
     assert_eq!(to_await(&world, Role::Stopped), [], "the registry was never restored");
     let (from, to) = (Revision(1), Revision(1));
-    world.state.leaps.push(RevisionBump { from, to });
+    world.state.revision_bumps.push(RevisionBump { from, to });
     assert_eq!(to_await(&world, Role::Primary), [], "the primary is running, so no member is awaited");
     assert_eq!(to_await(&world, Role::Stopped), [name("vn-2")]);
 

@@ -27,7 +27,7 @@ fn serving(world: &TestCluster) -> [bool; 2] {
 }
 
 fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied {
-    world.say_as(Actor::Pilot, confirm_admission(agent, revision))
+    world.say_as(Actor::Controller, confirm_admission(agent, revision))
 }
 
 /// Counts the events that announce to watchers that a tenant is served. Ignores events whose revision is older than

@@ -179,7 +179,7 @@ fn the_history_and_the_audit_log_name_the_tenants_whose_unlogged_rows_a_stop_has
 
     let unlogged_loss = unlogged::lost_by_stop(&world.state, group, &seen, &transition);
     let order = Advance { group: primary.clone(), planned_at: group.modified, transition, unlogged_loss };
-    let applied = world.say_as(Actor::Pilot, Command::AdvanceReplication(order));
+    let applied = world.say_as(Actor::Controller, Command::AdvanceReplication(order));
     world.promote();
     let record = reeve_domain::audit::decode(&applied.record.unwrap().canonical).unwrap();
     let requester = world.state.replication[&primary].history[0].requester.as_ref().unwrap();

@@ -31,7 +31,7 @@ fn after_a_restore_no_standby_is_safe_until_the_primary_confirms_its_quorum() {
     let snapshot = TestCluster::hospital().with_standbys().state;
     let (state, restored) = merged(&snapshot, records(&snapshot, "vn-3"));
     assert!(is_safe(&snapshot) && !is_safe(&state));
-    assert_eq!((restored.verdicts.len(), restored.unsaid), (0, 1));
+    assert_eq!((restored.verdicts.len(), restored.without_records), (0, 1));
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn upgraded(mut world: TestCluster) -> TestCluster {
     world.advance(Transition::SetReadable([name("vn-2")].into()));
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
     world
-        .say_as(Actor::Pilot, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
+        .say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
         .outcome
         .unwrap();
     world

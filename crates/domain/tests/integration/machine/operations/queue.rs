@@ -401,7 +401,7 @@ fn a_registry_restore_cancels_queued_deletions_and_scans() {
         peer_address: "127.0.0.1:7501".into(),
         salt: [1; 16],
         reason: "lost".into(),
-        heard: vec![],
+        agent_records: vec![],
         audit_keys: BTreeMap::new(),
         seed: [2; 16],
     };
@@ -447,7 +447,7 @@ fn operations_on_silent_agents_do_not_count_towards_the_regions_limit() {
     let both = [13, 14].map(|n| StartOperation { operation: world.operation(n) });
     assert_eq!(due, both);
     for begin in due {
-        let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin.clone()));
+        let applied = world.say_as(Actor::Controller, Command::BeginOperation(begin.clone()));
         applied.outcome.unwrap();
         if begin.operation == world.operation(13) {
             assert_eq!(queued(&world), (Status::Running, Status::Queued), "only the named operation starts");
@@ -455,7 +455,7 @@ fn operations_on_silent_agents_do_not_count_towards_the_regions_limit() {
     }
     assert_eq!(queued(&world), (Status::Running, Status::Running));
     let again = StartOperation { operation: world.operation(13) };
-    let applied = world.say_as(Actor::Pilot, Command::BeginOperation(again));
+    let applied = world.say_as(Actor::Controller, Command::BeginOperation(again));
     assert!(applied.outcome.is_ok() && applied.record.is_none(), "a repeat changes nothing");
 }
 
@@ -480,7 +480,7 @@ fn the_controller_does_not_exceed_a_regions_limit() {
     let liveness = world.liveness_of(&["vn-2"]);
     assert_eq!(plan_queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
     let early = StartOperation { operation: world.operation(99) };
-    assert!(world.say_as(Actor::Pilot, Command::BeginOperation(early)).record.is_none());
+    assert!(world.say_as(Actor::Controller, Command::BeginOperation(early)).record.is_none());
 }
 
 #[test]
@@ -492,7 +492,7 @@ fn even_the_controller_cannot_exceed_a_servers_limit() {
     scan(&mut world, 11, 1, SchedulingOptions::default());
     scan(&mut world, 12, 2, SchedulingOptions::default());
     let begin = StartOperation { operation: world.operation(12) };
-    let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin));
+    let applied = world.say_as(Actor::Controller, Command::BeginOperation(begin));
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))));
     assert_eq!(status(&world, 12), Status::Queued);
 }

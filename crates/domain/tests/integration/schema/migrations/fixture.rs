@@ -101,7 +101,7 @@ pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
 pub fn advance(world: &mut TestCluster, next: Move) {
     let rollout = latest(world).id.clone();
     let order = Order::AdvanceRollout(Advance { rollout, next });
-    world.say_as(Actor::Pilot, Command::Migration(order)).outcome.unwrap();
+    world.say_as(Actor::Controller, Command::Migration(order)).outcome.unwrap();
 }
 
 pub fn new_operation(world: &TestCluster) -> OperationId {

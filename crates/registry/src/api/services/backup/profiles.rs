@@ -119,7 +119,7 @@ async fn ask(
     }
     let request = LeaderRequest::Profiles { agent: agent.clone(), question: question.encode_to_vec() };
     match timeout_at(until, ask_leader(&ctx.node.consensus, &request)).await {
-        Ok(Ok(LeaderResponse::Carried(bytes))) => {
+        Ok(Ok(LeaderResponse::Payload(bytes))) => {
             v1::ProfileAnswer::decode(bytes.as_slice()).unwrap_or_default().profiles
         }
         _ => Vec::new(),

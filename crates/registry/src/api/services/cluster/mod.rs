@@ -197,7 +197,7 @@ impl ClusterService for ClusterHandler {
             detail: format!("from node {}", self.ctx.node_id()),
             validity: None,
         };
-        let intent = Intent::new(Command::Witness(witness));
+        let intent = Intent::new(Command::AuditOnly(witness));
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         if !wire.validate_only {
             let handed = consensus.transfer_leader(transfer_target).await;

@@ -37,7 +37,7 @@ pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<
         detail: format!("through node {}", ctx.node_id()),
         validity: None,
     };
-    let witnessed = ctx.propose(call, permit, Intent::new(Command::Witness(witness))).await?;
+    let witnessed = ctx.propose(call, permit, Intent::new(Command::AuditOnly(witness))).await?;
     let (send, receive) = mpsc::channel(QUEUE_MAX);
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || {

@@ -73,7 +73,7 @@ pub(super) async fn give(
     let permit = grant.permit(&reading.state, Some(&id))?;
     let command = match is_holder {
         true => Command::ReadCredential(CredentialRead { tenant: id.clone(), slot, version, instance }),
-        false => Command::Witness(AuditOnly {
+        false => Command::AuditOnly(AuditOnly {
             action: CREDENTIAL_READ.to_owned(),
             resource: AuditResource::Tenant(id.clone()),
             tenant: Some(id.clone()),

@@ -138,7 +138,7 @@ pub(super) async fn cancel(
         detail: format!("{verb} {} on {name}", wire.pid),
         validity: None,
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(record))).await?;
+    ctx.propose(call, permit, Intent::new(Command::AuditOnly(record))).await?;
     let question = v1::ActivityQuestion {
         tenant_id: tenant.id.to_string(),
         cancel_pid: wire.pid,
@@ -221,7 +221,7 @@ pub(super) async fn read_errors(
         detail: reason,
         validity: None,
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(record))).await?;
+    ctx.propose(call, permit, Intent::new(Command::AuditOnly(record))).await?;
     let question =
         v1::ActivityQuestion { tenant_id: subject.database.to_string(), errors: true, ..Default::default() };
     let answers = join_all(members.into_iter().map(|member| ask(ctx, call, member, question.clone())));

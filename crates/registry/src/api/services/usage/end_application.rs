@@ -56,7 +56,7 @@ pub(super) async fn end(
         detail: format!("terminate application {application:?} on {}", names.join(", ")),
         validity: None,
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(record))).await?;
+    ctx.propose(call, permit, Intent::new(Command::AuditOnly(record))).await?;
     let sessions =
         v1::EndApplication { tenant_id: tenant.id.to_string(), application: application.to_owned() };
     let question = v1::ActivityQuestion { end_application: Some(sessions), ..Default::default() };

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use reeve_domain::group::{Endpoint, Facts};
 use reeve_domain::ids::Epoch;
-use reeve_domain::machine::operation::plan::Order;
+use reeve_domain::machine::operation::plan::StepOrder;
 use reeve_domain::machine::operation::{DesiredChange, Direction, Goal, Outcome, Progress, Report};
 use reeve_domain::schema::migration::versions;
 use reeve_domain::schema::{Channel, Support};
@@ -43,7 +43,7 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
 ///
 /// The step that removes expired backups can run after the tenant was deleted. The order's `TenantSpec` then holds
 /// only the tenant's id.
-pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
+pub fn order(state: &State, from: &StepOrder, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => {
             let adopted = state.adoption_on(&tenant.id, &from.group);

@@ -71,9 +71,9 @@ fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=TENANTS {
         let (slug, domain) = (format!("clinic-{number}"), format!("clinic-{number}.example"));
-        let order = world.order(number, &slug, "vn", Some(&domain));
+        let command = world.order(number, &slug, "vn", Some(&domain));
         let request = format!("00000000-0000-4000-8000-{number:012}");
-        let created = world.ask(&request, 1, Command::CreateTenant(order));
+        let created = world.ask(&request, 1, Command::CreateTenant(command));
         assert!(created.outcome.is_ok(), "{:?}", created.outcome);
     }
     State {

@@ -280,12 +280,15 @@ impl Consensus {
         let bytes_max = match &entry.command {
             reeve_domain::Command::PushSchema(_)
             | reeve_domain::Command::Cdc(
-                reeve_domain::stream::cdc::Order::Create(_) | reeve_domain::stream::cdc::Order::Edit(_),
+                reeve_domain::stream::cdc::CdcCommand::Create(_)
+                | reeve_domain::stream::cdc::CdcCommand::Edit(_),
             )
-            | reeve_domain::Command::Migration(reeve_domain::schema::migration::Order::TryPush(_)) => {
-                LARGE_ENTRY_BYTES_MAX
-            }
-            reeve_domain::Command::Backup(order) if reeve_domain::backup::mask::rules_of(order).is_some() => {
+            | reeve_domain::Command::Migration(reeve_domain::schema::migration::MigrationCommand::TryPush(
+                _,
+            )) => LARGE_ENTRY_BYTES_MAX,
+            reeve_domain::Command::Backup(command)
+                if reeve_domain::backup::mask::rules_of(command).is_some() =>
+            {
                 LARGE_ENTRY_BYTES_MAX
             }
             _ => ENTRY_BYTES_MAX,

@@ -80,7 +80,7 @@ pub enum Status {
 /// A command that creates a login, ends a login, or reports the status of logins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum LoginCommand {
     Create(Box<Create>),
     /// Ends one of the actor's own logins.
     Release {
@@ -178,7 +178,7 @@ pub fn of_group<'a>(state: &'a State, group: &'a Name, now: Stamp) -> impl Itera
     all.filter(move |login| login.is_in(state, group) && login.is_open(state, now))
 }
 
-impl Order {
+impl LoginCommand {
     pub(crate) fn apply(
         self,
         state: &mut State,
@@ -190,10 +190,10 @@ impl Order {
             state.logins.remove(&id);
         }
         let change = match self {
-            Order::Create(order) => create(state, at, actor, *order),
-            Order::Release { login } => end(state, &login, |login| login.owner == actor),
-            Order::Revoke { tenant, login } => end(state, &login, |login| login.tenant == tenant),
-            Order::Report { agent, statuses } => Ok(report(state, &agent, statuses)),
+            LoginCommand::Create(command) => create(state, at, actor, *command),
+            LoginCommand::Release { login } => end(state, &login, |login| login.owner == actor),
+            LoginCommand::Revoke { tenant, login } => end(state, &login, |login| login.tenant == tenant),
+            LoginCommand::Report { agent, statuses } => Ok(report(state, &agent, statuses)),
         }?;
         Ok((change, Answer::Done))
     }
@@ -202,50 +202,50 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, CreateReadOnlyLogin, CreateReadWriteLogin, KnowSelf};
         match self {
-            Order::Create(order) => {
-                let requirement = match order.access {
-                    Access::ReadOnly => on_tenant(CreateReadOnlyLogin, &order.tenant),
-                    Access::ReadWrite => on_tenant(CreateReadWriteLogin, &order.tenant),
+            LoginCommand::Create(command) => {
+                let requirement = match command.access {
+                    Access::ReadOnly => on_tenant(CreateReadOnlyLogin, &command.tenant),
+                    Access::ReadWrite => on_tenant(CreateReadWriteLogin, &command.tenant),
                 };
                 Description::new(RELEASE_0_2, "login.create", requirement, Effect::Plain).detail(move || {
                     format!(
                         "{} {} as {} for {} s: {}",
-                        order.id,
-                        order.access.as_str(),
-                        role(&order.tenant, order.access, &order.id),
-                        order.duration_ms / 1_000,
-                        order.reason
+                        command.id,
+                        command.access.as_str(),
+                        role(&command.tenant, command.access, &command.id),
+                        command.duration_ms / 1_000,
+                        command.reason
                     )
                 })
             }
             // `KnowSelf` is enough here, because `apply` checks that the actor owns the login.
-            Order::Release { login } =>
+            LoginCommand::Release { login } =>
                 Description::new(RELEASE_0_2, "login.release", on_fleet(KnowSelf), Effect::Plain)
                     .detail(move || login.to_string()),
-            Order::Revoke { tenant, login } =>
+            LoginCommand::Revoke { tenant, login } =>
                 Description::new(RELEASE_0_2, "login.revoke", on_tenant(ChangeTenant, tenant), Effect::Plain)
                     .detail(move || login.to_string()),
-            Order::Report { agent, statuses } =>
+            LoginCommand::Report { agent, statuses } =>
                 Description::new(RELEASE_0_2, "login.report", Requirement::Agent(agent), Effect::Plain)
                     .detail(move || format!("{} changed", statuses.len())),
         }
     }
 }
 
-fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+fn create(state: &mut State, at: Stamp, actor: &str, command: Create) -> Result<Change, Refusal> {
     let owner = state.principals.get(actor);
     let owner_role = owner.ok_or_else(|| Refusal::Unauthenticated(actor.to_owned()))?.role;
     let (longest_ms, longest) = match owner_role {
         Role::Service => (SERVICE_MS_MAX, "30 days"),
         _ => (PERSON_MS_MAX, "24 hours"),
     };
-    if !(1_000..=longest_ms).contains(&order.duration_ms) {
+    if !(1_000..=longest_ms).contains(&command.duration_ms) {
         return Err(Refusal::field("duration", format!("must be 1 second to {longest}")));
     }
-    if state.logins.contains_key(&order.id) {
-        return Err(Refusal::AlreadyExists(format!("login {}", order.id)));
+    if state.logins.contains_key(&command.id) {
+        return Err(Refusal::AlreadyExists(format!("login {}", command.id)));
     }
-    let tenant = state.tenant(&order.tenant)?;
+    let tenant = state.tenant(&command.tenant)?;
     if tenant.status != tenant::Status::Active || tenant.dispute.is_some() {
         // Released wording. Users see: "needs an active tenant that is not fenced".
         return Err(tenant.wrong_state("a login needs a tenant that is served; see `reeve tenant status`"));
@@ -265,25 +265,25 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
         )));
     }
     // The login expires no later than the credential that created it.
-    let session = order.session.as_ref().and_then(|id| state.identities.sessions.get(id));
+    let session = command.session.as_ref().and_then(|id| state.identities.sessions.get(id));
     let token = state.identities.tokens.get(actor);
     let limits = session.map(|session| session.expires).into_iter().chain(token.map(|token| token.expires));
-    let expires = limits.fold(at.plus_millis(order.duration_ms), Stamp::min);
-    let change = Change::tenant(&order.tenant);
+    let expires = limits.fold(at.plus_millis(command.duration_ms), Stamp::min);
+    let change = Change::tenant(&command.tenant);
     let login = Login {
-        id: order.id.clone(),
-        tenant: order.tenant,
+        id: command.id.clone(),
+        tenant: command.tenant,
         owner: actor.to_owned(),
         owner_role,
-        access: order.access,
-        reason: order.reason,
-        verifier: order.verifier,
+        access: command.access,
+        reason: command.reason,
+        verifier: command.verifier,
         created: at,
         expires,
-        session: order.session,
+        session: command.session,
         status: Status::Pending,
     };
-    state.logins.insert(order.id, login);
+    state.logins.insert(command.id, login);
     Ok(change)
 }
 

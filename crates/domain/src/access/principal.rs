@@ -119,27 +119,31 @@ impl MintToken {
 
 /// Stores a join token and drops expired tokens. The command has no request id, so a retry is recognized by the
 /// token's secret.
-pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Refusal> {
-    if order.ttl_ms == 0 || order.ttl_ms > TOKEN_TTL_MS_MAX {
+pub fn mint(state: &mut State, at: Stamp, command: MintToken) -> Result<Change, Refusal> {
+    if command.ttl_ms == 0 || command.ttl_ms > TOKEN_TTL_MS_MAX {
         return Err(Refusal::field("ttl", "must be between 1 ms and 24 h"));
     }
-    if let Some(region) = &order.region
+    if let Some(region) = &command.region
         && !state.regions.contains_key(region)
     {
         return Err(Refusal::RegionUnknown(region.clone()));
     }
-    if order.role == Role::Agent && order.region.is_none() {
+    if command.role == Role::Agent && command.region.is_none() {
         return Err(Refusal::field("region", "an agent's token names its region"));
     }
-    if order.role == Role::Agent {
-        group::external::check_kind(state, order.group.as_ref().unwrap_or(&order.name), order.external)?;
+    if command.role == Role::Agent {
+        group::external::check_kind(
+            state,
+            command.group.as_ref().unwrap_or(&command.name),
+            command.external,
+        )?;
     }
-    if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
+    if let Some(missing) = command.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
     // A node's new rejoin token replaces the node's earlier unused tokens, so that the node cannot stockpile tokens.
     let is_replaced = |t: &JoinToken| {
-        t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
+        t.former.is_some() && t.former == command.former && t.spent.is_none() && t.id != command.id
     };
     state.tokens = state
         .tokens
@@ -147,8 +151,8 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
         .filter(|(_, t)| t.expires > at && !is_replaced(t))
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
-    let id = order.id.clone();
-    let token = order.into_token(at);
+    let id = command.id.clone();
+    let token = command.into_token(at);
     if let Some(known) = state.tokens.get(&id) {
         // The same secret means that the proposer got no reply and retried.
         return if known.secret_hash == token.secret_hash {
@@ -211,32 +215,36 @@ pub struct RedeemedToken {
 }
 
 /// Redeems a token for exactly one CSR, and stores its principal.
-pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Change, RedeemedToken), Refusal> {
-    let Some(token) = state.tokens.get(&order.id).cloned() else {
+pub fn redeem(
+    state: &mut State,
+    at: Stamp,
+    command: RedeemToken,
+) -> Result<(Change, RedeemedToken), Refusal> {
+    let Some(token) = state.tokens.get(&command.id).cloned() else {
         return Err(Refusal::TokenInvalid);
     };
-    let right_endpoint = match order.expect {
+    let right_endpoint = match command.expect {
         JoinKind::Node => token.role == Role::Node,
         JoinKind::Agent => token.role == Role::Agent,
         JoinKind::ServiceOrPerson => !matches!(token.role, Role::Node | Role::Agent),
     };
     // This need not take constant time: both sides are SHA-256 hashes of 256 random bits.
-    if token.secret_hash != order.secret_hash || !right_endpoint {
+    if token.secret_hash != command.secret_hash || !right_endpoint {
         return Err(Refusal::TokenInvalid);
     }
     if token.expires <= at {
         return Err(Refusal::TokenExpired);
     }
-    group::external::check_token(token.external, order.external)?;
+    group::external::check_token(token.external, command.external)?;
     if let Some(spent) = &token.spent {
-        if spent.csr_hash != order.csr_hash {
+        if spent.csr_hash != command.csr_hash {
             return Err(Refusal::TokenUsed);
         }
         let redeemed = redeemed(state, &token, spent.node);
         return Ok((Change::none(), redeemed));
     }
 
-    let node = match (token.role, order.node) {
+    let node = match (token.role, command.node) {
         (Role::Node, Some(addresses)) => Some(add_node(state, addresses)?),
         // Released wording. Users see: "is required for a registry node".
         (Role::Node, None) => return Err(Refusal::field("peer_address", "a node must say where it is")),
@@ -260,12 +268,12 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     if enrollment::has_token(state, &redeemed.principal) {
         enrollment::check_same_scope(state, &redeemed.principal, &scope)?;
     }
-    identity::note_enrollment(state, &order.id, &redeemed.principal);
+    identity::note_enrollment(state, &command.id, &redeemed.principal);
     admit(state, at, &redeemed.principal, token.role, scope);
 
     let mut token = token;
-    token.spent = Some(TokenRedemption { csr_hash: order.csr_hash, at, node });
-    state.tokens.insert(order.id, token);
+    token.spent = Some(TokenRedemption { csr_hash: command.csr_hash, at, node });
+    state.tokens.insert(command.id, token);
     let mut change = Change::principal(&redeemed.principal);
     if let Some(group) = &redeemed.group {
         change = change.with_group(group);

@@ -85,7 +85,7 @@ pub enum Lock {
 /// The commands about checkpoints. Only the leader proposes `CreateKey`, `Record` and `Fail`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum CheckpointCommand {
     /// `None` leaves a setting as it is.
     Configure {
         retention_days: Option<u32>,
@@ -135,16 +135,18 @@ impl Lock {
     }
 }
 
-impl Order {
+impl CheckpointCommand {
     /// Checks the settings. An error names the invalid field and the reason.
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         match self {
-            Order::Configure { retention_days: Some(days), .. }
+            CheckpointCommand::Configure { retention_days: Some(days), .. }
                 if !(1..=RETENTION_DAYS_MAX).contains(days) =>
             {
                 Err(("retention_days", format!("must be from 1 to {RETENTION_DAYS_MAX}")))
             }
-            Order::Configure { every_ms: Some(ms), .. } if !(EVERY_MS_MIN..=DAY_MS).contains(ms) => {
+            CheckpointCommand::Configure { every_ms: Some(ms), .. }
+                if !(EVERY_MS_MIN..=DAY_MS).contains(ms) =>
+            {
                 Err(("checkpoint_every", "must be from one second to one day".to_owned()))
             }
             _ => Ok(()),
@@ -155,12 +157,12 @@ impl Order {
         let (before, revision) = (state.checkpoints.clone(), state.revision.next());
         self.validate().map_err(|(field, why)| Refusal::field(field, why))?;
         let has_changed_stores = match &self {
-            Order::Configure { stores, .. } => stores.apply(state, at)?,
+            CheckpointCommand::Configure { stores, .. } => stores.apply(state, at)?,
             _ => false,
         };
         let known = &mut state.checkpoints;
         match self {
-            Order::Configure { retention_days, every_ms, .. } => {
+            CheckpointCommand::Configure { retention_days, every_ms, .. } => {
                 let old = known.settings();
                 let new = Settings {
                     retention_days: retention_days.unwrap_or(old.retention_days),
@@ -170,21 +172,21 @@ impl Order {
                     known.settings = Some(new);
                 }
             }
-            Order::Request if state.backup_stores.is_empty() => {
+            CheckpointCommand::Request if state.backup_stores.is_empty() => {
                 let why = "checkpoints need a backup store; add one with `reeve backup store add`";
                 return Err(Refusal::StoreNotFound(why.to_owned()));
             }
-            Order::Request => (known.requested, known.failure) = (Some(revision), None),
-            Order::CreateKey(key) => {
+            CheckpointCommand::Request => (known.requested, known.failure) = (Some(revision), None),
+            CheckpointCommand::CreateKey(key) => {
                 known.key.get_or_insert(key);
             }
-            Order::Record(written) => {
+            CheckpointCommand::Record(written) => {
                 if known.last.as_ref().is_none_or(|last| last.number < written.number) {
                     known.requested = known.requested.filter(|wanted| *wanted > written.revision);
                     (known.last, known.failure) = (Some(written), None);
                 }
             }
-            Order::Fail { error } => {
+            CheckpointCommand::Fail { error } => {
                 known.failure.get_or_insert(crate::machine::operation::clip_line(&error));
             }
         }
@@ -198,7 +200,7 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::ChangeCluster;
         match self {
-            Order::Configure { retention_days, every_ms, stores } =>
+            CheckpointCommand::Configure { retention_days, every_ms, stores } =>
                 Description::new(RELEASE_0_2, "audit.configure", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || {
                         let retention = retention_days.map(|days| format!("retention {days} days"));
@@ -206,15 +208,15 @@ impl Order {
                         let parts: Vec<String> = retention.into_iter().chain(every).chain(stores.summary()).collect();
                         parts.join(", ")
                     }),
-            Order::Request =>
+            CheckpointCommand::Request =>
                 Description::new(RELEASE_0_2, "audit.request_checkpoint", on_fleet(ChangeCluster), Effect::Plain),
-            Order::CreateKey(key) =>
+            CheckpointCommand::CreateKey(key) =>
                 Description::new(RELEASE_0_2, "audit.create_key", Requirement::Controller, Effect::Plain)
                     .detail(move || digest::hex(&key.public)),
-            Order::Record(written) =>
+            CheckpointCommand::Record(written) =>
                 Description::new(RELEASE_0_2, RECORD_ACTION, Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{} {}", written.number, digest::hex(&written.hash))),
-            Order::Fail { error } =>
+            CheckpointCommand::Fail { error } =>
                 Description::new(RELEASE_0_2, "audit.checkpoint_failed", Requirement::Controller, Effect::Plain)
                     .detail(move || crate::machine::operation::clip_line(error)),
         }

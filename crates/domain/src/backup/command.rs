@@ -61,41 +61,41 @@ impl Command {
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
         let drop_slots = match &self {
-            Command::Restore(order) => order.drop_slots,
-            Command::UndoRestore(order) => order.drop_slots,
+            Command::Restore(command) => command.drop_slots,
+            Command::UndoRestore(command) => command.drop_slots,
             _ => false,
         };
         let change = match self {
-            Command::AddStore(order) => store::add(state, at, order),
-            Command::RemoveStore(order) => store::remove(state, at, &order),
-            Command::CheckStore(order) => store::check::start(state, at, order),
+            Command::AddStore(command) => store::add(state, at, command),
+            Command::RemoveStore(command) => store::remove(state, at, &command),
+            Command::CheckStore(command) => store::check::start(state, at, command),
             Command::ReportStoreCheck(report) => store::check::report(state, at, report),
             Command::ReportStoreCopy(report) => store::copy::report(state, at, report),
-            Command::UpdatePolicy(order) => policy::update(state, &order),
-            Command::SetHold(order) => policy::hold(state, at, &order),
-            Command::Create(order) => take::create(state, at, actor, order),
-            Command::Verify(order) => verify::start(state, at, actor, order),
-            Command::DrillTime(order) => drill::start(state, at, actor, order),
-            Command::RequestBaseJob(order) => bases::request(state, &order),
-            Command::Expire(order) => expire::start(state, at, actor, order),
-            Command::Discard(order) => expire::discard(state, at, actor, order),
-            Command::Remove(order) => remove::start(state, at, actor, order),
-            Command::Erase(order) => erase::start(state, at, actor, order),
-            Command::Restore(order) => restore::replace(state, at, actor, order),
-            Command::UndoRestore(order) => restore::undo(state, at, actor, order),
-            Command::Clone(order) => copy::make(state, at, actor, copy::MakeCopy::plain(*order)),
-            Command::MakeCopy(order) => copy::make(state, at, actor, *order),
-            Command::SetCopyExpiry(order) => copy::set_expiry(state, at, &order),
-            Command::ExpireCopy(order) => copy::expire(state, at, actor, order),
-            Command::ExportMasked(order) => export::start_masked(state, at, actor, *order),
-            Command::DraftMaskRules(order) => export::start_draft(state, at, actor, order),
-            Command::Undelete(order) => deleted::undelete(state, at, actor, *order),
-            Command::Reclaim(order) => restore::reclaim::start(state, at, actor, *order),
-            Command::Import(order) => restore::import(state, at, actor, *order),
-            Command::Recover(order) => restore::recover(state, at, actor, order, None),
-            Command::BackfillLocations(order) => Ok(location_history::backfill(state, order)),
-            Command::GiveUp(order) => give_up::give_up(state, at, actor, order),
-            Command::Export(order) => export::start(state, at, actor, order),
+            Command::UpdatePolicy(command) => policy::update(state, &command),
+            Command::SetHold(command) => policy::hold(state, at, &command),
+            Command::Create(command) => take::create(state, at, actor, command),
+            Command::Verify(command) => verify::start(state, at, actor, command),
+            Command::DrillTime(command) => drill::start(state, at, actor, command),
+            Command::RequestBaseJob(command) => bases::request(state, &command),
+            Command::Expire(command) => expire::start(state, at, actor, command),
+            Command::Discard(command) => expire::discard(state, at, actor, command),
+            Command::Remove(command) => remove::start(state, at, actor, command),
+            Command::Erase(command) => erase::start(state, at, actor, command),
+            Command::Restore(command) => restore::replace(state, at, actor, command),
+            Command::UndoRestore(command) => restore::undo(state, at, actor, command),
+            Command::Clone(command) => copy::make(state, at, actor, copy::MakeCopy::plain(*command)),
+            Command::MakeCopy(command) => copy::make(state, at, actor, *command),
+            Command::SetCopyExpiry(command) => copy::set_expiry(state, at, &command),
+            Command::ExpireCopy(command) => copy::expire(state, at, actor, command),
+            Command::ExportMasked(command) => export::start_masked(state, at, actor, *command),
+            Command::DraftMaskRules(command) => export::start_draft(state, at, actor, command),
+            Command::Undelete(command) => deleted::undelete(state, at, actor, *command),
+            Command::Reclaim(command) => restore::reclaim::start(state, at, actor, *command),
+            Command::Import(command) => restore::import(state, at, actor, *command),
+            Command::Recover(command) => restore::recover(state, at, actor, command, None),
+            Command::BackfillLocations(command) => Ok(location_history::backfill(state, command)),
+            Command::GiveUp(command) => give_up::give_up(state, at, actor, command),
+            Command::Export(command) => export::start(state, at, actor, command),
             Command::ReportWalArchive(report) => wal_archive::report(state, at, report),
         }?;
         slots::record_acceptance(state, &change, drop_slots);
@@ -109,18 +109,18 @@ impl Command {
         // A command needs the permission `DeleteTenant` if it can destroy a tenant's data, either directly or by
         // making the data expire.
         match self {
-            Command::AddStore(order) =>
-                Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))
-                    .detail(move || match &order.copy_of {
-                        Some(original) => format!("{} as a copy of {original}", order.url),
-                        None => format!("{} in {}", order.url, order.region),
+            Command::AddStore(command) =>
+                Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(command))
+                    .detail(move || match &command.copy_of {
+                        Some(original) => format!("{} as a copy of {original}", command.url),
+                        None => format!("{} in {}", command.url, command.region),
                     }),
-            Command::RemoveStore(order) =>
-                Description::new(RELEASE_0_1, "store.remove", on_fleet(ChangeCluster), Effect::Store(&order.name))
-                    .detail(move || if order.force { "forced" } else { "" }.to_owned()),
-            Command::CheckStore(order) =>
-                Description::new(RELEASE_0_2, "store.check", on_fleet(ChangeCluster), Effect::AddsStore(order))
-                    .detail(move || format!("{} in {}", order.url, order.region)),
+            Command::RemoveStore(command) =>
+                Description::new(RELEASE_0_1, "store.remove", on_fleet(ChangeCluster), Effect::Store(&command.name))
+                    .detail(move || if command.force { "forced" } else { "" }.to_owned()),
+            Command::CheckStore(command) =>
+                Description::new(RELEASE_0_2, "store.check", on_fleet(ChangeCluster), Effect::AddsStore(command))
+                    .detail(move || format!("{} in {}", command.url, command.region)),
             Command::ReportStoreCheck(report) =>
                 Description::new(RELEASE_0_2, "store.check_report", Requirement::Agent(&report.agent), Effect::Plain)
                     .detail(move || report.check.clone()),
@@ -129,124 +129,124 @@ impl Command {
             Command::ReportWalArchive(report) =>
                 Description::new(RELEASE_0_1, "wal_archive.report", Requirement::Agent(&report.agent), Effect::Plain)
                     .detail(move || report.archive.folder()),
-            Command::RequestBaseJob(order) => {
-                let name = if order.job == bases::Job::Create { "base_backup.create" } else { "base_backup.verify" };
-                Description::new(RELEASE_0_4, name, on_fleet(ChangeGroup), Effect::Group(&order.group))
+            Command::RequestBaseJob(command) => {
+                let name = if command.job == bases::Job::Create { "base_backup.create" } else { "base_backup.verify" };
+                Description::new(RELEASE_0_4, name, on_fleet(ChangeGroup), Effect::Group(&command.group))
             }
-            Command::UpdatePolicy(order) => {
-                let requirement = Requirement::Action(DeleteTenant, order.tenant.as_ref());
-                let effect = if order.tenant.is_none() { Effect::AllTenants } else { Effect::Plain };
-                Description::new(RELEASE_0_1, "backup.policy", requirement, effect).detail(move || order.summary())
+            Command::UpdatePolicy(command) => {
+                let requirement = Requirement::Action(DeleteTenant, command.tenant.as_ref());
+                let effect = if command.tenant.is_none() { Effect::AllTenants } else { Effect::Plain };
+                Description::new(RELEASE_0_1, "backup.policy", requirement, effect).detail(move || command.summary())
             }
-            Command::SetHold(order) if order.hold =>
-                Description::new(RELEASE_0_1, "tenant.hold", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
-            Command::SetHold(order) =>
-                Description::new(RELEASE_0_1, "tenant.unhold", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+            Command::SetHold(command) if command.hold =>
+                Description::new(RELEASE_0_1, "tenant.hold", on_tenant(ChangeTenant, &command.tenant), Effect::Plain),
+            Command::SetHold(command) =>
+                Description::new(RELEASE_0_1, "tenant.unhold", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
                     .checked_as("tenant.unhold"),
 
-            Command::Create(order) => {
-                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
+            Command::Create(command) => {
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&command.tenant));
                 Description::new(RELEASE_0_1, "backup.create", requirement, Effect::Plain)
-                    .detail(move || order.operation.to_string())
+                    .detail(move || command.operation.to_string())
             }
-            Command::Verify(order) => {
-                let name = if order.drill { "backup.drill" } else { "backup.verify" };
-                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
+            Command::Verify(command) => {
+                let name = if command.drill { "backup.drill" } else { "backup.verify" };
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&command.tenant));
                 Description::new(RELEASE_0_1, name, requirement, Effect::Plain)
-                    .detail(move || order.operation.to_string())
+                    .detail(move || command.operation.to_string())
             }
-            Command::DrillTime(order) => {
-                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&order.tenant));
+            Command::DrillTime(command) => {
+                let requirement = Requirement::ControllerOr(ChangeTenant, Some(&command.tenant));
                 Description::new(RELEASE_0_4, "backup.drill", requirement, Effect::Plain)
-                    .detail(move || format!("{}, by time", order.operation))
+                    .detail(move || format!("{}, by time", command.operation))
             }
-            Command::Expire(order) =>
+            Command::Expire(command) =>
                 Description::new(RELEASE_0_1, "backup.expire", Requirement::Controller, Effect::Plain)
-                    .detail(move || order.operation.to_string()),
-            Command::Discard(order) =>
-                Description::new(RELEASE_0_1, "backup.discard", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .detail(move || order.operation.to_string()),
-            Command::Remove(order) =>
-                Description::new(RELEASE_0_2, "backup.remove", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .detail(move || match order.force {
-                        true => format!("{}, forced", order.backup),
-                        false => order.backup.to_string(),
+                    .detail(move || command.operation.to_string()),
+            Command::Discard(command) =>
+                Description::new(RELEASE_0_1, "backup.discard", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .detail(move || command.operation.to_string()),
+            Command::Remove(command) =>
+                Description::new(RELEASE_0_2, "backup.remove", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .detail(move || match command.force {
+                        true => format!("{}, forced", command.backup),
+                        false => command.backup.to_string(),
                     }),
-            Command::Erase(order) =>
-                Description::new(RELEASE_0_2, "tenant.erase", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .detail(move || order.operation.to_string()),
+            Command::Erase(command) =>
+                Description::new(RELEASE_0_2, "tenant.erase", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .detail(move || command.operation.to_string()),
 
-            Command::Restore(order) =>
-                Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_5, order.drop_slots)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.refuses_older_schema || order.refuses_reused_ids)
-                    .detail(move || order.point.to_string()),
-            Command::UndoRestore(order) =>
-                Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_5, order.refuses_reused_ids || order.drop_slots)
-                    .detail(move || order.operation.to_string()),
-            Command::Clone(order) => {
-                let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
+            Command::Restore(command) =>
+                Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_5, command.drop_slots)
+                    .accepting(command.accept_differences)
+                    .since_if(RELEASE_0_5, command.refuses_older_schema || command.refuses_reused_ids)
+                    .detail(move || command.point.to_string()),
+            Command::UndoRestore(command) =>
+                Description::new(RELEASE_0_1, "backup.undo_restore", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .since_if(RELEASE_0_5, command.refuses_reused_ids || command.drop_slots)
+                    .detail(move || command.operation.to_string()),
+            Command::Clone(command) => {
+                let effect = Effect::Copies(&command.original, Some(command.slug.as_str()));
                 Description::new(RELEASE_0_1, "tenant.clone", on_fleet(CreateTenant), effect)
-                    .accepting(order.accept_differences)
-                    .detail(move || detail::of_clone(order.slug.as_str(), &order.point, &order.original))
+                    .accepting(command.accept_differences)
+                    .detail(move || detail::of_clone(command.slug.as_str(), &command.point, &command.original))
             }
-            Command::Undelete(order) =>
-                Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&order.tenant, None))
-                    .accepting(order.accept_differences)
-                    .detail(move || detail::of_undelete(&order.tenant)),
-            Command::Reclaim(order) =>
-                Description::new(RELEASE_0_4, "tenant.reclaim", on_fleet(CreateTenant), Effect::Creates(&order.create))
-                    .accepting(order.accept_differences)
-                    .detail(move || format!("{} from group {}", order.create.slug, order.group)),
-            Command::Import(order) =>
-                Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
-                    .accepting(order.accept_differences)
+            Command::Undelete(command) =>
+                Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&command.tenant, None))
+                    .accepting(command.accept_differences)
+                    .detail(move || detail::of_undelete(&command.tenant)),
+            Command::Reclaim(command) =>
+                Description::new(RELEASE_0_4, "tenant.reclaim", on_fleet(CreateTenant), Effect::Creates(&command.create))
+                    .accepting(command.accept_differences)
+                    .detail(move || format!("{} from group {}", command.create.slug, command.group)),
+            Command::Import(command) =>
+                Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&command.create))
+                    .accepting(command.accept_differences)
                     .checked_as("tenant.import")
-                    .detail(move || order.create.slug.to_string()),
-            Command::Recover(order) => {
-                let effect = Effect::Relocates("tenant.recover", Some(&order.to));
-                Description::new(RELEASE_0_1, "tenant.recover", on_tenant(DeleteTenant, &order.tenant), effect)
-                    .accepting(order.accept_differences)
-                    .detail(move || format!("from {} to {}", order.from, order.to))
+                    .detail(move || command.create.slug.to_string()),
+            Command::Recover(command) => {
+                let effect = Effect::Relocates("tenant.recover", Some(&command.to));
+                Description::new(RELEASE_0_1, "tenant.recover", on_tenant(DeleteTenant, &command.tenant), effect)
+                    .accepting(command.accept_differences)
+                    .detail(move || format!("from {} to {}", command.from, command.to))
             }
-            Command::GiveUp(order) =>
-                Description::new(RELEASE_0_2, "tenant.delete", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+            Command::GiveUp(command) =>
+                Description::new(RELEASE_0_2, "tenant.delete", on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
                     // The tenant was deleted without a cleanup of its database, because its group is lost. Released
                     // audit records contain this text, so it must not change.
                     .detail(|| "given up with its lost group".to_owned()),
-            Command::Export(order) =>
-                Description::new(RELEASE_0_1, "tenant.export", on_tenant(ExportTenant, &order.tenant), Effect::Plain)
-                    .detail(move || order.operation.to_string()),
+            Command::Export(command) =>
+                Description::new(RELEASE_0_1, "tenant.export", on_tenant(ExportTenant, &command.tenant), Effect::Plain)
+                    .detail(move || command.operation.to_string()),
 
             Command::BackfillLocations(_) =>
                 Description::new(RELEASE_0_4, "cluster.backfill_locations", Requirement::Controller, Effect::Plain),
 
-            Command::MakeCopy(order) => {
-                let name = if order.mask.is_some() { "tenant.clone_masked" } else { "tenant.clone" };
-                let rules = order.mask.as_ref().map(|mask| &mask.rules);
-                let effect = Effect::Copies(&order.clone.original, Some(order.clone.slug.as_str()));
+            Command::MakeCopy(command) => {
+                let name = if command.mask.is_some() { "tenant.clone_masked" } else { "tenant.clone" };
+                let rules = command.mask.as_ref().map(|mask| &mask.rules);
+                let effect = Effect::Copies(&command.clone.original, Some(command.clone.slug.as_str()));
                 Description::new(RELEASE_0_2, name, on_fleet(CreateTenant), effect)
-                    .accepting(order.clone.accept_differences)
+                    .accepting(command.clone.accept_differences)
                     .implies_if(&["tenant.clone"], rules.is_some_and(|rules| rules.keep_everything()))
-                    .detail(move || order.summary())
+                    .detail(move || command.summary())
             }
-            Command::ExportMasked(order) => {
-                let requirement = on_tenant(ExportTenant, &order.start.tenant);
+            Command::ExportMasked(command) => {
+                let requirement = on_tenant(ExportTenant, &command.start.tenant);
                 Description::new(RELEASE_0_2, "tenant.export_masked", requirement, Effect::Plain)
-                    .implies_if(&["tenant.export"], order.mask.rules.keep_everything())
-                    .detail(move || format!("{}; {}", order.start.operation, order.mask.rules.summary()))
+                    .implies_if(&["tenant.export"], command.mask.rules.keep_everything())
+                    .detail(move || format!("{}; {}", command.start.operation, command.mask.rules.summary()))
             }
-            Command::DraftMaskRules(order) =>
-                Description::new(RELEASE_0_2, "mask.draft", on_tenant(ChangeTenant, &order.start.tenant), Effect::Plain)
-                    .detail(move || order.start.operation.to_string()),
-            Command::SetCopyExpiry(order) => {
-                let name = if order.go_live { "tenant.go_live" } else { "tenant.set_expiry" };
-                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .implies_if(&["tenant.delete"], order.lifetime_ms.is_some())
-                    .detail(move || match order.lifetime_ms {
-                        _ if order.go_live => String::new(),
+            Command::DraftMaskRules(command) =>
+                Description::new(RELEASE_0_2, "mask.draft", on_tenant(ChangeTenant, &command.start.tenant), Effect::Plain)
+                    .detail(move || command.start.operation.to_string()),
+            Command::SetCopyExpiry(command) => {
+                let name = if command.go_live { "tenant.go_live" } else { "tenant.set_expiry" };
+                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &command.tenant), Effect::Plain)
+                    .implies_if(&["tenant.delete"], command.lifetime_ms.is_some())
+                    .detail(move || match command.lifetime_ms {
+                        _ if command.go_live => String::new(),
                         Some(ms) => format!("in {} s", ms / 1_000),
                         None => "never".to_owned(),
                     })

@@ -54,8 +54,8 @@ impl Workflow for Export {
     }
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    open(state, at, actor, order, Export::default())
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    open(state, at, actor, command, Export::default())
 }
 
 pub(super) fn start_masked(
@@ -73,21 +73,27 @@ pub(super) fn start_draft(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: StartDraft,
+    command: StartDraft,
 ) -> Result<Change, Refusal> {
-    mask::check_supported(state, &order.start.tenant)?;
+    mask::check_supported(state, &command.start.tenant)?;
     let export = Export {
-        masking: order.rules.map(|rules| Box::new(Masking { rules, has_key: false })),
+        masking: command.rules.map(|rules| Box::new(Masking { rules, has_key: false })),
         is_draft: true,
     };
-    open(state, at, actor, order.start, export)
+    open(state, at, actor, command.start, export)
 }
 
-fn open(state: &mut State, at: Stamp, actor: &str, order: Start, export: Export) -> Result<Change, Refusal> {
+fn open(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: Start,
+    export: Export,
+) -> Result<Change, Refusal> {
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Export,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::Export(export),
         steps: vec![(Goal::ExportDatabase, Executor::Primary)],
         turn: take::scheduling(false),

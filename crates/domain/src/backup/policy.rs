@@ -141,9 +141,9 @@ impl Update {
     }
 }
 
-pub(super) fn update(state: &mut State, order: &Update) -> Result<Change, Refusal> {
-    let Some(tenant) = &order.tenant else {
-        let policy = order.applied_to(state.backup_policy, Policy::default())?;
+pub(super) fn update(state: &mut State, command: &Update) -> Result<Change, Refusal> {
+    let Some(tenant) = &command.tenant else {
+        let policy = command.applied_to(state.backup_policy, Policy::default())?;
         return Ok(Change {
             happened: std::mem::replace(&mut state.backup_policy, policy) != policy,
             ..Change::of(AuditResource::DefaultBackupPolicy)
@@ -151,7 +151,7 @@ pub(super) fn update(state: &mut State, order: &Update) -> Result<Change, Refusa
     };
     deleted::slug_of(state, tenant)?;
     let own = state.backups.get(tenant).and_then(|catalog| catalog.policy);
-    let policy = order.applied_to(own, state.backup_policy.unwrap_or_default())?;
+    let policy = command.applied_to(own, state.backup_policy.unwrap_or_default())?;
     super::edit(state, tenant, |catalog| catalog.policy = policy);
     if own != policy {
         registered::note_change(state, tenant);
@@ -181,25 +181,25 @@ pub fn is_held(state: &State, tenant: &TenantId) -> bool {
 
 /// Places or lifts a hold.
 /// A new hold cancels the operations that would destroy the tenant's data: backup expiry, erasure and deletion.
-pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change, Refusal> {
-    let id = &order.tenant;
+pub(super) fn hold(state: &mut State, at: Stamp, command: &Hold) -> Result<Change, Refusal> {
+    let id = &command.tenant;
     deleted::slug_of(state, id)?;
-    if is_held(state, id) == order.hold {
+    if is_held(state, id) == command.hold {
         return Ok(Change::none());
     }
     if state.tenants.contains_key(id) {
         state.edit_tenant(id, at, |tenant| {
-            tenant.legal_hold = order.hold;
+            tenant.legal_hold = command.hold;
             Ok(())
         })?;
     }
     super::edit(state, id, |catalog| {
         if let Some(deleted) = &mut catalog.deleted {
-            deleted.legal_hold = order.hold;
+            deleted.legal_hold = command.hold;
         }
     });
     let destructive = state.open_operations().filter(|o| {
-        order.hold
+        command.hold
             && o.tenant == *id
             && matches!(o.kind, Kind::Expire | Kind::Erase | Kind::Offboard | Kind::Release)
     });

@@ -58,16 +58,16 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
-    let kind = if order.scheduled { Kind::Scheduled } else { Kind::Manual };
-    let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, kind)?;
+pub(super) fn create(state: &mut State, at: Stamp, actor: &str, command: Create) -> Result<Change, Refusal> {
+    let kind = if command.scheduled { Kind::Scheduled } else { Kind::Manual };
+    let take = Take::new(state, state.tenant(&command.tenant)?, &command.operation, kind)?;
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: operation::Kind::Backup,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::Backup(take),
         steps: vec![(Goal::TakeBackup, Executor::Standby)],
-        turn: scheduling(order.scheduled),
+        turn: scheduling(command.scheduled),
     };
     task::start(state, at, actor, new)
 }

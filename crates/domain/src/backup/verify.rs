@@ -63,23 +63,23 @@ impl Drill {
     }
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
     // If the request does not specify a backup, prefer a backup whose encryption key was missing earlier. Someone may
     // have put the key back.
-    let without_key = state.backups.get(&order.tenant).and_then(|catalog| catalog.without_key());
-    let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
-    let backup = super::find(state, &order.tenant, id)?.at.clone();
-    let (kind, goals): (_, &[Goal]) = match order.drill {
+    let without_key = state.backups.get(&command.tenant).and_then(|catalog| catalog.without_key());
+    let id = command.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
+    let backup = super::find(state, &command.tenant, id)?.at.clone();
+    let (kind, goals): (_, &[Goal]) = match command.drill {
         true => (Kind::Drill, &[Goal::LoadDatabase, Goal::DropSideDatabase]),
         false => (Kind::Verify, &[Goal::VerifyBackup]),
     };
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::Verify(Verify { backup }),
         steps: goals.iter().map(|goal| (*goal, Executor::Primary)).collect(),
-        turn: take::scheduling(order.scheduled),
+        turn: take::scheduling(command.scheduled),
     };
     task::start(state, at, actor, new)
 }

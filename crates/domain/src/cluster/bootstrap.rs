@@ -46,30 +46,30 @@ fn is_first_version(version: &u32) -> bool {
     *version == version::FIRST
 }
 
-pub(crate) fn apply(state: &mut State, at: Stamp, order: BootstrapCluster) -> Result<Change, Refusal> {
-    for region in order.regions {
+pub(crate) fn apply(state: &mut State, at: Stamp, command: BootstrapCluster) -> Result<Change, Refusal> {
+    for region in command.regions {
         group::create_region(state, region)?;
     }
-    state.cluster.name = order.cluster.to_string();
-    state.cluster.id = order.cluster_id;
-    state.cluster.version = order.version;
-    state.cluster.root_ca_pem = order.root_ca_pem;
-    state.cluster.issuing_chain_pem = order.issuing_chain_pem;
-    state.cluster.issuing_key = Some(order.issuing_key);
-    state.ca.root_key = order.root_ca_key;
-    state.cluster.audit_key = Some(order.audit_key);
+    state.cluster.name = command.cluster.to_string();
+    state.cluster.id = command.cluster_id;
+    state.cluster.version = command.version;
+    state.cluster.root_ca_pem = command.root_ca_pem;
+    state.cluster.issuing_chain_pem = command.issuing_chain_pem;
+    state.cluster.issuing_key = Some(command.issuing_key);
+    state.ca.root_key = command.root_ca_key;
+    state.cluster.audit_key = Some(command.audit_key);
     state.policy_rev = 1;
     let node = Node {
-        id: order.node,
-        api: order.api_address,
-        peer: order.peer_address,
+        id: command.node,
+        api: command.api_address,
+        peer: command.peer_address,
         joined: at,
         successor: None,
     };
-    state.next_node = order.node.next();
-    let principal = format!("spiffe://{}/node/{}", state.cluster.name, order.node);
-    state.nodes.insert(order.node, node);
+    state.next_node = command.node.next();
+    let principal = format!("spiffe://{}/node/{}", state.cluster.name, command.node);
+    state.nodes.insert(command.node, node);
     principal::admit(state, at, &principal, Role::Node, Scope::Fleet);
-    principal::admit(state, at, &order.admin, Role::Admin, Scope::Fleet);
+    principal::admit(state, at, &command.admin, Role::Admin, Scope::Fleet);
     Ok(Change::of(AuditResource::Cluster))
 }

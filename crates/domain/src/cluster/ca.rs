@@ -81,7 +81,7 @@ pub struct Hierarchy {
 /// The commands about the CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum CaCommand {
     Renew(Renew),
     Start(Hierarchy),
     Switch(Gate),
@@ -151,27 +151,27 @@ impl Ca {
     }
 }
 
-impl Order {
+impl CaCommand {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeCluster, KnowSelf};
         let forced = |gate: &Gate| if gate.force { "forced" } else { "" }.to_owned();
         match self {
-            Order::Renew(order) =>
+            CaCommand::Renew(command) =>
                 Description::new(RELEASE_0_2, "ca.renew", Requirement::ControllerOr(ChangeCluster, None), Effect::Plain)
-                    .detail(move || if order.root_key.is_some() { "root key stored" } else { "" }.to_owned()),
-            Order::Start(_) =>
+                    .detail(move || if command.root_key.is_some() { "root key stored" } else { "" }.to_owned()),
+            CaCommand::Start(_) =>
                 Description::new(RELEASE_0_2, "ca.start_rotation", on_fleet(ChangeCluster), Effect::Plain),
-            Order::Switch(gate) =>
+            CaCommand::Switch(gate) =>
                 Description::new(RELEASE_0_2, "ca.switch", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || forced(gate)),
-            Order::Finish(gate) =>
+            CaCommand::Finish(gate) =>
                 Description::new(RELEASE_0_2, "ca.finish_rotation", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || forced(gate)),
-            Order::Revert(gate) =>
+            CaCommand::Revert(gate) =>
                 Description::new(RELEASE_0_2, "ca.revert", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || forced(gate)),
-            Order::Confirm(_) =>
+            CaCommand::Confirm(_) =>
                 Description::new(RELEASE_0_2, "ca.confirm", on_fleet(KnowSelf), Effect::Plain),
         }
     }
@@ -230,12 +230,12 @@ fn without_other_root(state: &State, rotation: &Rotation) -> Vec<Behind> {
 }
 
 /// Who would lose access by this step of a rotation, whether or not it is forced.
-pub fn consequence(state: &State, now: Stamp, order: &Order) -> Option<Consequence> {
+pub fn consequence(state: &State, now: Stamp, command: &CaCommand) -> Option<Consequence> {
     use Stage::{Issuing, Reverting, Trusting};
     let rotation = state.ca.rotation.as_ref()?;
-    let ((Order::Switch(gate), Trusting | Reverting)
-    | (Order::Finish(gate), Issuing)
-    | (Order::Revert(gate), Reverting)) = (order, rotation.stage)
+    let ((CaCommand::Switch(gate), Trusting | Reverting)
+    | (CaCommand::Finish(gate), Issuing)
+    | (CaCommand::Revert(gate), Reverting)) = (command, rotation.stage)
     else {
         return None;
     };
@@ -256,13 +256,18 @@ pub fn consequence(state: &State, now: Stamp, order: &Order) -> Option<Consequen
     Some(Kind::Lockout.because(why))
 }
 
-pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {
+pub(crate) fn apply(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: CaCommand,
+) -> Result<Change, Refusal> {
     use Stage::{Issuing, Reverting, Trusting};
     let stage = state.ca.rotation.as_ref().map(|rotation| rotation.stage);
-    match (order, stage) {
-        (Order::Renew(order), _) => renew(state, order)?,
-        (Order::Confirm(began), _) => return Ok(confirm(state, actor, began)),
-        (Order::Start(other), None) => {
+    match (command, stage) {
+        (CaCommand::Renew(command), _) => renew(state, command)?,
+        (CaCommand::Confirm(began), _) => return Ok(confirm(state, actor, began)),
+        (CaCommand::Start(other), None) => {
             let rotation = Rotation {
                 stage: Trusting,
                 since: at,
@@ -272,33 +277,33 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
             };
             begin_stage(state, rotation);
         }
-        (Order::Start(_), Some(_)) => {
+        (CaCommand::Start(_), Some(_)) => {
             return Err(refuse("a rotation is in progress; finish or revert it first"));
         }
         (_, None) => {
             return Err(refuse("no rotation is in progress; start one with `reeve ca rotate start`"));
         }
-        (Order::Switch(gate), Some(Trusting | Reverting)) => {
+        (CaCommand::Switch(gate), Some(Trusting | Reverting)) => {
             gate.check(state, at)?;
             swap(state, at, Issuing);
         }
-        (Order::Switch(_), Some(Issuing)) => {
+        (CaCommand::Switch(_), Some(Issuing)) => {
             // Released wording. Users see: "the new root already issues certificates".
             return Err(refuse("the new root issues already; run `reeve ca rotate finish`"));
         }
-        (Order::Finish(gate), Some(Issuing)) | (Order::Revert(gate), Some(Reverting)) => {
+        (CaCommand::Finish(gate), Some(Issuing)) | (CaCommand::Revert(gate), Some(Reverting)) => {
             gate.check(state, at)?;
             if let Some(dropped) = end(state) {
                 state.ca.retired_roots_pem.push_str(&dropped.root_pem);
             }
         }
-        (Order::Finish(_), Some(Trusting | Reverting)) => {
+        (CaCommand::Finish(_), Some(Trusting | Reverting)) => {
             // Released wording. Users see: "the new root is not issuing certificates;".
             return Err(refuse("the new root does not issue; run `reeve ca rotate switch` first"));
         }
         // These two reverts skip the gate check, because the old root has been trusted all along.
-        (Order::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
-        (Order::Revert(_), Some(Trusting)) => drop(end(state)),
+        (CaCommand::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
+        (CaCommand::Revert(_), Some(Trusting)) => drop(end(state)),
     }
     Ok(Change::of(AuditResource::Ca))
 }
@@ -307,14 +312,14 @@ fn refuse(why: &str) -> Refusal {
     Refusal::CaState(why.to_owned())
 }
 
-fn renew(state: &mut State, order: Renew) -> Result<(), Refusal> {
-    if order.replaces_pem != state.cluster.issuing_chain_pem {
+fn renew(state: &mut State, command: Renew) -> Result<(), Refusal> {
+    if command.replaces_pem != state.cluster.issuing_chain_pem {
         return Err(refuse("the issuing CA has just been replaced; see `reeve ca status`"));
     }
-    state.cluster.issuing_chain_pem = order.issuing_chain_pem;
-    state.cluster.issuing_key = Some(order.issuing_key);
-    if order.root_key.is_some() {
-        state.ca.root_key = order.root_key;
+    state.cluster.issuing_chain_pem = command.issuing_chain_pem;
+    state.cluster.issuing_key = Some(command.issuing_key);
+    if command.root_key.is_some() {
+        state.ca.root_key = command.root_key;
     }
     Ok(())
 }

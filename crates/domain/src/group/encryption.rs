@@ -70,7 +70,7 @@ pub enum Status {
 /// The commands about encryption at rest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum EncryptionCommand {
     /// Attests that a member is encrypted. `evidence: None` withdraws the attestation.
     Attest { member: Name, evidence: Option<String> },
     /// Sets or lifts a requirement. With `force`, the requirement is set even while the data is on unencrypted members.
@@ -109,17 +109,17 @@ impl Status {
     }
 }
 
-impl Order {
+impl EncryptionCommand {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeCluster, ChangeGroup};
         match self {
-            Order::Attest { member, evidence } => {
+            EncryptionCommand::Attest { member, evidence } => {
                 let name = if evidence.is_some() { "encryption.attest" } else { "encryption.withdraw" };
                 Description::new(RELEASE_0_2, name, on_fleet(ChangeGroup), Effect::GroupOf(member))
                     .detail(move || evidence.clone().unwrap_or_default())
             }
-            Order::Require { subject, required, force } => {
+            EncryptionCommand::Require { subject, required, force } => {
                 let name = if *required { "encryption.require" } else { "encryption.waive" };
                 let effect = match subject {
                     Subject::Tenant(id) => Effect::Tenant(id),
@@ -239,12 +239,17 @@ pub(crate) fn admit_standbys(state: &mut State) {
     }
 }
 
-pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> Result<Change, Refusal> {
+pub(crate) fn apply(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: EncryptionCommand,
+) -> Result<Change, Refusal> {
     let before = state.encryption.clone();
     admit_standbys(state);
-    let change = match order {
-        Order::Attest { member, evidence } => attest(state, at, actor, member, evidence)?,
-        Order::Require { subject, required, force } => require(state, subject, required, force)?,
+    let change = match command {
+        EncryptionCommand::Attest { member, evidence } => attest(state, at, actor, member, evidence)?,
+        EncryptionCommand::Require { subject, required, force } => require(state, subject, required, force)?,
     };
     admit_standbys(state);
     if let Some(tenant) = change.tenant.as_ref().filter(|_| state.encryption.tenants != before.tenants) {

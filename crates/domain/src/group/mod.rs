@@ -327,19 +327,19 @@ pub struct ReportMember {
 }
 
 /// Stores a member's status and facts. Repeating a report changes nothing.
-pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Change, Refusal> {
-    if order.facts.endpoints.len() > ENDPOINTS_MAX {
+pub fn report(state: &mut State, at: Stamp, command: ReportMember) -> Result<Change, Refusal> {
+    if command.facts.endpoints.len() > ENDPOINTS_MAX {
         return Err(Refusal::field("endpoints", format!("at most {ENDPOINTS_MAX} are allowed")));
     }
-    let Some(group) = state.group_of_agent(&order.agent).cloned() else {
-        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+    let Some(group) = state.group_of_agent(&command.agent).cloned() else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", command.agent)));
     };
-    external::check_kind(state, &group.name, order.facts.external.is_some())?;
+    external::check_kind(state, &group.name, command.facts.external.is_some())?;
     if let Some(stored) = state.external_groups.get(&group.name).cloned() {
-        return Ok(external::report(state, at, &group, &stored, order));
+        return Ok(external::report(state, at, &group, &stored, command));
     }
     let mut next = group.clone();
-    next.set_facts(&order.agent, order.facts);
+    next.set_facts(&command.agent, command.facts);
     if next == group {
         return Ok(Change::none());
     }

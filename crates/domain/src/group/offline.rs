@@ -47,14 +47,14 @@ impl Set {
 }
 
 /// Stores or removes a group's offline settings.
-pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
-    state.group(&order.group)?;
-    if state.offline_sites.get(&order.group) == order.site.as_ref() {
+pub fn set(state: &mut State, command: Set) -> Result<Change, Refusal> {
+    state.group(&command.group)?;
+    if state.offline_sites.get(&command.group) == command.site.as_ref() {
         return Ok(Change::none());
     }
-    let change = Change::group(&order.group);
-    let Some(site) = order.site else {
-        state.offline_sites.remove(&order.group);
+    let change = Change::group(&command.group);
+    let Some(site) = command.site else {
+        state.offline_sites.remove(&command.group);
         return Ok(change);
     };
     if !(1_000..=LIMIT_MS_MAX).contains(&site.limit_ms) {
@@ -70,7 +70,7 @@ pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
         );
         return Err(Refusal::field("services", why));
     }
-    state.offline_sites.insert(order.group, site);
+    state.offline_sites.insert(command.group, site);
     Ok(change)
 }
 

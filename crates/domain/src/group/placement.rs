@@ -18,18 +18,18 @@ use crate::values::Name;
 /// must be sending heartbeats, and must support the schema and the locale.
 ///
 /// A group that spans zones is preferred. Among equally suitable groups, the one with the fewest databases is chosen.
-pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
-    place_preferring(state, region, order, |_| 0)
+pub fn place<'a>(state: &'a State, region: &'a Name, command: &Create) -> Result<&'a Group, Refusal> {
+    place_preferring(state, region, command, |_| 0)
 }
 
 /// Like [`place`], but first prefers the suitable group with the lowest `preference`.
 pub(crate) fn place_preferring<'a, Rank: Ord>(
     state: &'a State,
     region: &'a Name,
-    order: &Create,
+    command: &Create,
     preference: impl Fn(&Group) -> Rank,
 ) -> Result<&'a Group, Refusal> {
-    let (class, channel, target) = (order.class, &order.channel, order.target);
+    let (class, channel, target) = (command.class, &command.channel, command.target);
     let pushed = state.schemas.get(channel);
     if let Some(newest) = pushed.map(|pushed| pushed.versions.len())
         && target as usize > newest
@@ -43,24 +43,24 @@ pub(crate) fn place_preferring<'a, Rank: Ord>(
     let gap =
         |group: &'a Group| schema_gap(&group.primary_member()?.facts, pushed.is_some(), channel, target);
     let lacks_locale = |group: &Group| {
-        order.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
+        command.locale.is_some() && !group.primary_member().is_some_and(|m| m.facts.icu_locales)
     };
-    let has_settings = !order.database_settings.is_empty()
+    let has_settings = !command.database_settings.is_empty()
         || schema::allows_large_objects(state, channel)
         || schema::settings::are_set(state, channel);
     let lacks_settings =
         |group: &Group| has_settings.then(|| schema::settings::obstacle(state, channel, group))?;
     let fit = of_region(state, region).filter(|group| obstacle(state, group, class).is_none());
     let lacks_zone =
-        |group: &Group| order.zone.is_some() && group.zone_of(&group.primary) != order.zone.as_ref();
+        |group: &Group| command.zone.is_some() && group.zone_of(&group.primary) != command.zone.as_ref();
     let member_elsewhere = |group: &Group| {
         let mut regions = state.replication.get(&group.name)?.regions.iter();
-        regions.find(|(_, region)| !order.regions.contains(region))
+        regions.find(|(_, region)| !command.regions.contains(region))
     };
-    let needs_encryption = order.encrypted || encryption::is_required_at_home(state, &order.regions);
+    let needs_encryption = command.encrypted || encryption::is_required_at_home(state, &command.regions);
     let unencrypted = |group: &Group| encryption::obstacle(state, group, needs_encryption);
     let mut needs = Vec::new();
-    needs.extend((!order.allowlist.is_empty()).then_some(("allowlist_cidrs", Feature::Allowlists)));
+    needs.extend((!command.allowlist.is_empty()).then_some(("allowlist_cidrs", Feature::Allowlists)));
     needs.extend(channel_needs(state, channel).map(|feature| ("schema.channel", feature)));
     if crate::stream::cdc::is_channel_streamed(state, channel) {
         needs.push(("schema.channel", Feature::ChangeStreams));
@@ -97,7 +97,7 @@ pub(crate) fn place_preferring<'a, Rank: Ord>(
         let why = format!("{why}. No other group in {region} can take this tenant");
         return Err(Refusal::field(field, why));
     }
-    if let Some(zone) = order.zone.as_ref().filter(|_| lacks_zone(best)) {
+    if let Some(zone) = command.zone.as_ref().filter(|_| lacks_zone(best)) {
         let why = format!(
             "no group in {region} that can take this tenant has its primary in zone {zone}; \
              `reeve group get GROUP` shows the zones, and `reeve group set-member` sets them"
@@ -121,7 +121,7 @@ pub(crate) fn place_preferring<'a, Rank: Ord>(
             Err(Refusal::field("locale", why))
         }
         None => match lacks_settings(best) {
-            Some(why) if order.database_settings.is_empty() => Err(Refusal::field("schema.channel", why)),
+            Some(why) if command.database_settings.is_empty() => Err(Refusal::field("schema.channel", why)),
             Some(why) => Err(Refusal::field("import.database_settings", why)),
             None => Ok(best),
         },
@@ -176,9 +176,9 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
 }
 
 /// Checks that an external group can take a tenant whose database is already on its server.
-pub(crate) fn check_can_adopt(state: &State, group: &Group, order: &Create) -> Result<(), Refusal> {
-    let (name, channel) = (&group.name, &order.channel);
-    let why = match obstacle(state, group, order.class) {
+pub(crate) fn check_can_adopt(state: &State, group: &Group, command: &Create) -> Result<(), Refusal> {
+    let (name, channel) = (&group.name, &command.channel);
+    let why = match obstacle(state, group, command.class) {
         // An adoption adds no database to the server, so a shortage of disk space or connections does not matter.
         None | Some(PlacementObstacle::Short(_)) => None,
         Some(PlacementObstacle::Cordoned) => {
@@ -186,8 +186,8 @@ pub(crate) fn check_can_adopt(state: &State, group: &Group, order: &Create) -> R
         }
         Some(obstacle) => Some(format!("group {name} {obstacle}")),
     };
-    let is_at_home = order.regions.first() == Some(&group.region);
-    let needs_encryption = order.encrypted || encryption::is_required_at_home(state, &order.regions);
+    let is_at_home = command.regions.first() == Some(&group.region);
+    let needs_encryption = command.encrypted || encryption::is_required_at_home(state, &command.regions);
     let why = why
         .or_else(|| (!is_at_home).then(|| format!("group {name} is not in the tenant's home region")))
         .or_else(|| encryption::obstacle(state, group, needs_encryption));

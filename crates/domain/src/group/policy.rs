@@ -82,9 +82,9 @@ impl SetPolicy {
 }
 
 /// Applies the edits atomically.
-pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
-    let before = state.group(&order.group)?;
-    let config_before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
+pub fn set(state: &mut State, command: SetPolicy) -> Result<Change, Refusal> {
+    let before = state.group(&command.group)?;
+    let config_before = state.group_configs.get(&command.group).cloned().unwrap_or_default();
     let (mut group, mut config) = (before.clone(), config_before.clone());
     let index = |name: &Name| {
         let found = before.members.iter().position(|member| member.name == *name);
@@ -92,7 +92,7 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
             Refusal::field("member", format!("{name} is not a member of group {}", before.name))
         })
     };
-    for edit in order.edits {
+    for edit in command.edits {
         let feature = match edit {
             // Priorities also apply to an external group's spare agents.
             Edit::Priority { .. } => None,
@@ -102,7 +102,7 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
             Edit::AutomaticRestarts(_) | Edit::Window(_) => Some(Feature::Settings),
         };
         if let Some(feature) = feature {
-            features::require(state, &order.group, feature, "group")?;
+            features::require(state, &command.group, feature, "group")?;
         }
         match edit {
             Edit::Zone { member, zone } => group.members[index(&member)?].zone = zone,
@@ -118,11 +118,11 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
         return Ok(Change::none());
     }
     group.modified = state.revision.next();
-    state.groups.insert(order.group.clone(), group);
+    state.groups.insert(command.group.clone(), group);
     if config != config_before {
-        state.group_configs.insert(order.group.clone(), config);
+        state.group_configs.insert(command.group.clone(), config);
     }
-    Ok(Change::group(&order.group))
+    Ok(Change::group(&command.group))
 }
 
 impl State {

@@ -78,23 +78,23 @@ pub(crate) fn await_tenant(state: &mut State, id: &TenantId) -> Result<(), Refus
 }
 
 /// Records a confirmation. Clients can again resolve the tenants that were waiting for it.
-pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, Refusal> {
-    let Some(mut group) = state.group_of_agent(&order.agent).cloned() else {
-        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+pub fn confirm(state: &mut State, at: Stamp, command: Confirm) -> Result<Change, Refusal> {
+    let Some(mut group) = state.group_of_agent(&command.agent).cloned() else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", command.agent)));
     };
-    group.check_primary(state, &order.agent)?;
+    group.check_primary(state, &command.agent)?;
     let name = group.name.clone();
     let mut opening = state.openings.get(&name).cloned().unwrap_or_default();
-    if !opening.is_advanced_by(order.revision) {
+    if !opening.is_advanced_by(command.revision) {
         return Ok(Change::none());
     }
     // Raise the revision of the group or tenant, so that watches and caches notice that clients can connect again.
-    if opening.group.take_if(|revision| *revision <= order.revision).is_some() {
+    if opening.group.take_if(|revision| *revision <= command.revision).is_some() {
         group.modified = state.revision.next();
         state.groups.insert(name.clone(), group);
     }
     for (id, revision) in std::mem::take(&mut opening.tenants) {
-        if revision > order.revision {
+        if revision > command.revision {
             opening.tenants.insert(id, revision);
         } else if state.tenant(&id).is_ok_and(|tenant| tenant.placement.group == name) {
             state.edit_tenant(&id, at, |_| Ok(()))?;

@@ -240,7 +240,7 @@ fn record(
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
     let approved = approval::note(state, entry.seed.approval.as_ref());
     let (actor, outcome) = match &entry.command {
-        Command::Policy(access::policy::Order::RecordRefusal(refused)) => {
+        Command::Policy(access::policy::PolicyCommand::RecordRefusal(refused)) => {
             (refused.caller.as_str(), "refused")
         }
         _ => (entry.actor.name(), "done"),
@@ -339,11 +339,11 @@ fn events(
                 events.push(Event::Access(id.clone()));
             }
         }
-        Command::Identity(access::identity::Command::Revoke(order)) => {
-            events.push(Event::Access(order.principal.clone()));
+        Command::Identity(access::identity::Command::Revoke(command)) => {
+            events.push(Event::Access(command.principal.clone()));
         }
-        Command::ManageReplication(order) => {
-            if let replication::commands::Action::RemoveMember(member) = &order.action {
+        Command::ManageReplication(command) => {
+            if let replication::commands::Action::RemoveMember(member) = &command.action {
                 events.push(Event::Access(principal::agent_principal(state, member)));
             }
         }

@@ -46,16 +46,16 @@ impl Command {
         at: Stamp,
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
-        let drop_slots = matches!(&self, Command::MoveBack(order) if order.drop_slots);
+        let drop_slots = matches!(&self, Command::MoveBack(command) if command.drop_slots);
         let change = match self {
-            Command::Evacuate(order) => evacuation::start(state, at, actor, order),
-            Command::AdvanceEvacuation(order) => evacuation::advance(state, at, &order),
-            Command::CancelEvacuation(order) => evacuation::cancel(state, at, &order),
-            Command::Move(order) => move_tenant::start(state, at, actor, order),
-            Command::PlanMove(order) => plan::start(state, at, actor, order),
-            Command::Switch(order) => switch::request(state, at, &order),
-            Command::SetMoveHold(order) => switch::set_hold(state, at, &order),
-            Command::MoveBack(order) => move_back::start(state, at, actor, order),
+            Command::Evacuate(command) => evacuation::start(state, at, actor, command),
+            Command::AdvanceEvacuation(command) => evacuation::advance(state, at, &command),
+            Command::CancelEvacuation(command) => evacuation::cancel(state, at, &command),
+            Command::Move(command) => move_tenant::start(state, at, actor, command),
+            Command::PlanMove(command) => plan::start(state, at, actor, command),
+            Command::Switch(command) => switch::request(state, at, &command),
+            Command::SetMoveHold(command) => switch::set_hold(state, at, &command),
+            Command::MoveBack(command) => move_back::start(state, at, actor, command),
         }?;
         slots::record_acceptance(state, &change, drop_slots);
         let answer = Answer::of_change(&change);
@@ -66,51 +66,51 @@ impl Command {
     pub fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, DeleteTenant};
         match self {
-            Command::Move(order) => {
-                let effect = Effect::Relocates("tenant.move", order.to.as_ref());
-                Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
-                    .detail(move || order.operation.to_string())
+            Command::Move(command) => {
+                let effect = Effect::Relocates("tenant.move", command.to.as_ref());
+                Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &command.tenant), effect)
+                    .accepting(command.accept_differences)
+                    .since_if(RELEASE_0_5, command.options.is_some_and(|options| options.needs_release_0_5()))
+                    .detail(move || command.operation.to_string())
             }
-            Command::PlanMove(order) =>
-                Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
+            Command::PlanMove(command) =>
+                Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
+                    .accepting(command.accept_differences)
+                    .since_if(RELEASE_0_5, command.options.is_some_and(|options| options.needs_release_0_5()))
                     .checked_as("tenant.plan_move")
-                    .detail(move || order.operation.to_string()),
-            Command::Switch(order) =>
-                Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .detail(move || if order.compare_only { "compare only" } else if order.force { "forced" } else { "" }.to_owned()),
-            Command::SetMoveHold(order) => {
-                let name = if order.hold { "move.hold" } else { "move.end_hold" };
-                Description::new(RELEASE_0_3, name, Requirement::Agent(&order.agent), Effect::Plain)
-                    .detail(move || format!("{} attempt {}", order.operation, order.attempt))
+                    .detail(move || command.operation.to_string()),
+            Command::Switch(command) =>
+                Description::new(RELEASE_0_3, "tenant.switch", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
+                    .detail(move || if command.compare_only { "compare only" } else if command.force { "forced" } else { "" }.to_owned()),
+            Command::SetMoveHold(command) => {
+                let name = if command.hold { "move.hold" } else { "move.end_hold" };
+                Description::new(RELEASE_0_3, name, Requirement::Agent(&command.agent), Effect::Plain)
+                    .detail(move || format!("{} attempt {}", command.operation, command.attempt))
             }
-            Command::MoveBack(order) => {
-                let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
-                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
-                    .since_if(RELEASE_0_5, order.drop_slots)
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.refuses_reused_ids)
-                    .detail(move || order.operation.to_string())
+            Command::MoveBack(command) => {
+                let name = if command.compare_only { "backup.compare" } else { "tenant.move_back" };
+                Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &command.tenant), Effect::MovesBack(&command.tenant))
+                    .since_if(RELEASE_0_5, command.drop_slots)
+                    .accepting(command.accept_differences)
+                    .since_if(RELEASE_0_5, command.refuses_reused_ids)
+                    .detail(move || command.operation.to_string())
             }
-            Command::Evacuate(order) => {
-                let requirement = match order.plan {
+            Command::Evacuate(command) => {
+                let requirement = match command.plan {
                     evacuation::Plan::Drain { .. } | evacuation::Plan::Upgrade(_) => on_fleet(ChangeTenant),
                     evacuation::Plan::Recover(_) => on_fleet(DeleteTenant),
                 };
-                Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
-                    .accepting(order.accept_differences)
-                    .since_if(RELEASE_0_5, order.options.is_some_and(|options| options.needs_release_0_5()))
-                    .detail(move || order.group.to_string())
+                Description::new(RELEASE_0_2, command.plan.action(), requirement, Effect::Evacuates(command))
+                    .accepting(command.accept_differences)
+                    .since_if(RELEASE_0_5, command.options.is_some_and(|options| options.needs_release_0_5()))
+                    .detail(move || command.group.to_string())
             }
-            Command::AdvanceEvacuation(order) =>
+            Command::AdvanceEvacuation(command) =>
                 Description::new(RELEASE_0_2, "evacuation.advance", Requirement::Controller, Effect::Plain)
-                    .detail(move || order.group.to_string()),
-            Command::CancelEvacuation(order) =>
-                Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&order.group))
-                    .detail(move || order.group.to_string()),
+                    .detail(move || command.group.to_string()),
+            Command::CancelEvacuation(command) =>
+                Description::new(RELEASE_0_2, "evacuation.cancel", on_fleet(ChangeTenant), Effect::Evacuation(&command.group))
+                    .detail(move || command.group.to_string()),
         }
     }
 }

@@ -19,24 +19,24 @@ use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
 /// The consequences of a move. Empty if no group can take the tenant.
-pub fn of_move(state: &State, order: &move_tenant::Start) -> Vec<Consequence> {
-    let tenants = Vec::from_iter(state.tenant(&order.tenant).ok());
-    of_moves(state, &tenants, order.to.as_ref(), order.options)
+pub fn of_move(state: &State, command: &move_tenant::Start) -> Vec<Consequence> {
+    let tenants = Vec::from_iter(state.tenant(&command.tenant).ok());
+    of_moves(state, &tenants, command.to.as_ref(), command.options)
 }
 
 /// The consequences of a recovery, or of all moves of a drain or an upgrade.
-pub fn of_evacuation(state: &State, order: &evacuation::Start) -> Vec<Consequence> {
-    let mut tenants = evacuation::selected_tenants(state, order).unwrap_or_default();
-    tenants.retain(|tenant| tenant.placement.group == order.group);
-    match &order.plan {
-        Plan::Drain { to } => of_moves(state, &tenants, to.as_ref(), order.options),
+pub fn of_evacuation(state: &State, command: &evacuation::Start) -> Vec<Consequence> {
+    let mut tenants = evacuation::selected_tenants(state, command).unwrap_or_default();
+    tenants.retain(|tenant| tenant.placement.group == command.group);
+    match &command.plan {
+        Plan::Drain { to } => of_moves(state, &tenants, to.as_ref(), command.options),
         Plan::Upgrade(upgrade) if !upgrade.trial_only => {
-            let mut found = of_moves(state, &tenants, Some(&upgrade.to), order.options);
+            let mut found = of_moves(state, &tenants, Some(&upgrade.to), command.options);
             found.retain(|one| one.kind != Kind::MajorUpgrade);
             found
         }
         Plan::Upgrade(_) => Vec::new(),
-        Plan::Recover(recovery) => of_recovery(state, &tenants, &order.group, &recovery.to),
+        Plan::Recover(recovery) => of_recovery(state, &tenants, &command.group, &recovery.to),
     }
 }
 

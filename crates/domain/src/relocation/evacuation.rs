@@ -188,51 +188,51 @@ pub struct Cancel {
     pub group: Name,
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let group = state.group(&order.group)?;
-    order.options.unwrap_or_default().check()?;
-    let tenants = selected_tenants(state, &order);
-    if let Some(running) = open(state, &order.group) {
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let group = state.group(&command.group)?;
+    command.options.unwrap_or_default().check()?;
+    let tenants = selected_tenants(state, &command);
+    if let Some(running) = open(state, &command.group) {
         let is_listed = |id: &TenantId| running.tenants.iter().any(|entry| entry.tenant == *id);
-        let is_same = running.plan == order.plan
-            && running.accept_differences == order.accept_differences
-            && running.options.unwrap_or_default() == order.options.unwrap_or_default();
-        if is_same && running.stopped.is_none() && order.tenants.iter().all(is_listed) {
+        let is_same = running.plan == command.plan
+            && running.accept_differences == command.accept_differences
+            && running.options.unwrap_or_default() == command.options.unwrap_or_default();
+        if is_same && running.stopped.is_none() && command.tenants.iter().all(is_listed) {
             return Ok(Change::none());
         }
         // A recovery may replace a drain or an upgrade, which cannot finish once its group is lost.
         if !(group.fenced
             && matches!(
-                (&running.plan, &order.plan),
+                (&running.plan, &command.plan),
                 (Plan::Drain { .. } | Plan::Upgrade(_), Plan::Recover(_))
             ))
         {
-            let name = &order.group;
+            let name = &command.group;
             return Err(Refusal::AlreadyExists(format!(
                 "an upgrade, drain or recovery of group {name} (see `reeve group progress {name}` and `reeve group cancel {name}`)"
             )));
         }
     }
     let mut evacuation = Evacuation {
-        tenants: tenants?.iter().map(|t| Entry::new(t, &order)).collect(),
-        plan: order.plan.clone(),
-        accept_differences: order.accept_differences,
+        tenants: tenants?.iter().map(|t| Entry::new(t, &command)).collect(),
+        plan: command.plan.clone(),
+        accept_differences: command.accept_differences,
         actor: actor.to_owned(),
         started: at,
         ended: None,
         server: None,
         why_not_server: None,
         stopped: None,
-        options: order.options,
+        options: command.options,
         listing: None,
         listing_operation: None,
         survey: None,
-        checks: match &order.plan {
-            Plan::Upgrade(upgrade) => upgrade.check(state, group, order.options.unwrap_or_default())?,
+        checks: match &command.plan {
+            Plan::Upgrade(upgrade) => upgrade.check(state, group, command.options.unwrap_or_default())?,
             Plan::Drain { .. } | Plan::Recover(_) => Vec::new(),
         },
     };
-    if let Plan::Recover(recovery) = &order.plan {
+    if let Plan::Recover(recovery) = &command.plan {
         state.group(&recovery.to)?;
         if !group.fenced {
             let why = format!("is not fenced; if it is lost, run `reeve group fence {}`", group.name);
@@ -240,33 +240,33 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         }
         // Keep the previous recovery's listing, which names the archived databases that the registry does not know. A
         // repeated recovery must still report them, even if it has no tenants left to recover.
-        evacuation.listing = state.evacuations.get(&order.group).and_then(|former| former.listing.clone());
+        evacuation.listing = state.evacuations.get(&command.group).and_then(|former| former.listing.clone());
         for entry in &evacuation.tenants {
-            if state.tenant(&entry.tenant)?.placement.group == order.group {
+            if state.tenant(&entry.tenant)?.placement.group == command.group {
                 interrupted::settle(state, at, &entry.tenant);
             }
         }
-        survey::begin(state, at, &order.group, recovery, &mut evacuation);
-        whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
+        survey::begin(state, at, &command.group, recovery, &mut evacuation);
+        whole_server::choose(state, at, &command.group, recovery, &mut evacuation)?;
     }
-    if matches!(&order.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
-        state.cordoned.insert(order.group.clone());
+    if matches!(&command.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
+        state.cordoned.insert(command.group.clone());
     }
     let is_idle =
-        evacuation.tenants.is_empty() && list_archive::wanted(state, &order.group, &evacuation).is_none();
+        evacuation.tenants.is_empty() && list_archive::wanted(state, &command.group, &evacuation).is_none();
     evacuation.ended = is_idle.then_some(at);
-    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
-    Ok(changed(&order.group))
+    state.evacuations.insert(command.group.clone(), Arc::new(evacuation));
+    Ok(changed(&command.group))
 }
 
 /// The tenants that the command names, in the given order. If it names no tenant, returns all of the group's tenants,
 /// sorted by slug.
-pub(super) fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
+pub(super) fn selected_tenants<'a>(state: &'a State, command: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
     let mut seen = BTreeSet::new();
-    let named = order.tenants.iter().filter(|id| seen.insert(*id));
+    let named = command.tenants.iter().filter(|id| seen.insert(*id));
     let mut tenants: Vec<&Tenant> = named.map(|id| state.tenant(id)).collect::<Result<_, _>>()?;
     if tenants.is_empty() {
-        let placed = state.placed.get(&order.group).into_iter().flatten();
+        let placed = state.placed.get(&command.group).into_iter().flatten();
         tenants.extend(placed.filter_map(|id| state.tenant(id).ok()));
         tenants.sort_by_key(|tenant| tenant.slug.as_str());
     }
@@ -286,34 +286,35 @@ pub fn due(state: &State) -> Vec<Name> {
     all.filter(|(_, e)| is_due(e)).map(|(group, _)| group.clone()).collect()
 }
 
-pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<Change, Refusal> {
-    if !due(state).contains(&order.group) {
+pub(crate) fn advance(state: &mut State, at: Stamp, command: &Advance) -> Result<Change, Refusal> {
+    if !due(state).contains(&command.group) {
         return Ok(Change::none());
     }
     // Take the evacuation out of State while a tenant's operation is started. As long as the evacuation is in State,
     // it may reserve its target group. That reservation would keep out even the evacuation's own tenants.
-    let mut evacuation = remove_from_state(state, &order.group)?;
+    let mut evacuation = remove_from_state(state, &command.group)?;
     evacuation.record_outcomes(state);
     evacuation.review_upgrade();
-    let mut started = survey::advance(state, at, &order.group, &mut evacuation, order.operation.clone());
+    let mut started = survey::advance(state, at, &command.group, &mut evacuation, command.operation.clone());
     while let Some(index) = evacuation.next(state).filter(|_| started.is_none()) {
-        started = evacuation.start_tenant(state, at, &order.group, index, order.operation.clone());
+        started = evacuation.start_tenant(state, at, &command.group, index, command.operation.clone());
         evacuation.review_upgrade();
     }
     if started.is_none() && evacuation.is_finished() {
-        started = list_archive::advance(state, at, &order.group, &mut evacuation, order.operation.clone());
+        started =
+            list_archive::advance(state, at, &command.group, &mut evacuation, command.operation.clone());
     }
     evacuation.ended = evacuation.may_end(state).then_some(at);
-    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
-    Ok(started.unwrap_or_else(|| changed(&order.group)))
+    state.evacuations.insert(command.group.clone(), Arc::new(evacuation));
+    Ok(started.unwrap_or_else(|| changed(&command.group)))
 }
 
-pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Change, Refusal> {
-    let mut evacuation = remove_from_state(state, &order.group)?;
+pub(crate) fn cancel(state: &mut State, at: Stamp, command: &Cancel) -> Result<Change, Refusal> {
+    let mut evacuation = remove_from_state(state, &command.group)?;
     if evacuation.ended.is_some() || evacuation.stopped.is_some() {
         return Ok(Change::none());
     }
-    let mut change = changed(&order.group);
+    let mut change = changed(&command.group);
     if evacuation.awaits_server() {
         let running = evacuation.tenants.iter().find(|e| e.progress == Progress::Running);
         let running = running.and_then(|entry| state.operations.get(entry.operation.as_ref()?));
@@ -332,7 +333,7 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
         return Err(Refusal::field("group", why));
     }
     evacuation.stopped = Some("it was cancelled".to_owned());
-    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
+    state.evacuations.insert(command.group.clone(), Arc::new(evacuation));
     Ok(change)
 }
 
@@ -407,11 +408,11 @@ impl Plan {
 }
 
 impl Entry {
-    fn new(tenant: &Tenant, order: &Start) -> Entry {
+    fn new(tenant: &Tenant, command: &Start) -> Entry {
         Entry {
             tenant: tenant.id.clone(),
             slug: tenant.slug.clone(),
-            method: match &order.plan {
+            method: match &command.plan {
                 Plan::Drain { .. } => Method::Move,
                 Plan::Recover(recovery) if recovery.method == Method::Backup => Method::Backup,
                 Plan::Recover(_) => Method::Archive,
@@ -421,7 +422,7 @@ impl Entry {
             operation: None,
             to: None,
             data_time: None,
-            measured_bytes: order.measured_bytes.get(&tenant.id).copied(),
+            measured_bytes: command.measured_bytes.get(&tenant.id).copied(),
             warnings: Vec::new(),
         }
     }
@@ -630,7 +631,7 @@ impl Evacuation {
         }
         match &self.plan {
             Plan::Upgrade(upgrade) if entry.method == Method::Trial => {
-                let order = trial::Start {
+                let command = trial::Start {
                     tenant: entry.tenant.clone(),
                     operation,
                     to: upgrade.to.clone(),
@@ -638,10 +639,10 @@ impl Evacuation {
                         self.options.is_some_and(|options| options.allow_other_settings),
                     ),
                 };
-                trial::start(state, at, &self.actor, order)
+                trial::start(state, at, &self.actor, command)
             }
             Plan::Drain { .. } | Plan::Upgrade(_) => {
-                let order = move_tenant::Start {
+                let command = move_tenant::Start {
                     tenant: entry.tenant.clone(),
                     operation,
                     to: match &self.plan {
@@ -653,7 +654,7 @@ impl Evacuation {
                     options: self.move_options(state),
                     measured_bytes: entry.measured_bytes,
                 };
-                move_tenant::start(state, at, &self.actor, order)
+                move_tenant::start(state, at, &self.actor, command)
             }
             Plan::Recover(recovery) => {
                 let source = match (&self.server, entry.method, recovery.micros) {
@@ -668,7 +669,7 @@ impl Evacuation {
                         .transpose()?,
                     _ => None,
                 };
-                let order = restore::Recover {
+                let command = restore::Recover {
                     tenant: entry.tenant.clone(),
                     operation,
                     from: group.clone(),
@@ -676,7 +677,7 @@ impl Evacuation {
                     from_backup: entry.method == Method::Backup,
                     accept_differences: self.accept_differences,
                 };
-                restore::recover(state, at, &self.actor, order, source)
+                restore::recover(state, at, &self.actor, command, source)
             }
         }
     }

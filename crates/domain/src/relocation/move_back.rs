@@ -82,10 +82,10 @@ pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDataba
     (backup.status != Status::Expiring).then_some((kept, backup))
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
-    if !order.compare_only {
-        tenant.check_confirmed(&order.confirm)?;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
+    if !command.compare_only {
+        tenant.check_confirmed(&command.confirm)?;
     }
     let (kept, backup) = source(state, &tenant.id).ok_or_else(|| no_source(tenant))?;
     let task = MoveBack {
@@ -95,9 +95,9 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         data_time: backup.data_time,
         schema_version: kept.schema_version,
         schema_checksum: kept.schema_checksum.clone(),
-        accept_differences: order.accept_differences,
+        accept_differences: command.accept_differences,
         sequences: Vec::new(),
-        refuses_reused_ids: order.refuses_reused_ids,
+        refuses_reused_ids: command.refuses_reused_ids,
         settings: DatabaseSettings::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
@@ -120,15 +120,15 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         true => [load, freeze, swap, switch].concat(),
         false => [load, swap, freeze, switch].concat(),
     };
-    steps.retain(|(goal, _)| !order.compare_only || *goal == Goal::CompareBackup);
-    let (kind, scheduling) = match order.compare_only {
+    steps.retain(|(goal, _)| !command.compare_only || *goal == Goal::CompareBackup);
+    let (kind, scheduling) = match command.compare_only {
         true => (Kind::Verify, take::scheduling(false)),
         false => (Kind::Move, SchedulingOptions::default()),
     };
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind,
-        tenant: order.tenant,
+        tenant: command.tenant,
         steps,
         task: Task::MoveBack(task),
         turn: scheduling,

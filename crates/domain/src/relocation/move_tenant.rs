@@ -71,28 +71,28 @@ pub struct Move {
     pub settings: DatabaseSettings,
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
     crate::group::integrity::guard::check_source(state, tenant)?;
     let mut task = Move {
         from: tenant.placement.group.clone(),
-        to: choose_target(state, tenant, order.to.as_ref(), Options::or_offline(order.options))?,
-        take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
-        accept_differences: order.accept_differences,
+        to: choose_target(state, tenant, command.to.as_ref(), Options::or_offline(command.options))?,
+        take: Take::new(state, tenant, &command.operation, backup::Kind::Manual)?,
+        accept_differences: command.accept_differences,
         online: None,
         handover: Handover::default(),
         settings: DatabaseSettings::new(),
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
-    if let Some(options) = order.options {
-        let mut online = plan::begin(state, &order, options, &task.from, &task.to)?;
+    if let Some(options) = command.options {
+        let mut online = plan::begin(state, &command, options, &task.from, &task.to)?;
         if !online.is_offline() {
             // The source's agent compares the copy before the switch.
             if task.accept_differences == Accept::Definitions {
                 differences::check_supported(state, &task.from, Accept::Definitions)?;
             }
             let mut first = task.take.clone();
-            first.backup.id = BackupId::second_of(&order.operation);
+            first.backup.id = BackupId::second_of(&command.operation);
             online.first = Some(first);
         }
         task.online = Some(online);
@@ -100,18 +100,18 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     let steps = match task.first() {
         Some(_) => task.online_steps(),
         None => {
-            let check = loadable::needs_check(state, &order.tenant, &task);
+            let check = loadable::needs_check(state, &command.tenant, &task);
             let check = check.then(|| (Goal::PlanMove, Executor::PrimaryOf(task.from.clone())));
             check.into_iter().chain(task.offline_steps(state)).collect()
         }
     };
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Move,
-        tenant: order.tenant,
+        tenant: command.tenant,
         steps,
         task: Task::Move(task),
-        turn: order.turn,
+        turn: command.turn,
     };
     task::start(state, at, actor, new)
 }

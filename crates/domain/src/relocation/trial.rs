@@ -33,21 +33,21 @@ pub(super) struct Start {
     pub accept_differences: Accept,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
     // Refuse already the trial, so that an upgrade does not stop halfway through its moves.
     crate::tenant::adoption::check_movable(state, tenant)?;
-    differences::check_supported(state, &order.to, order.accept_differences)?;
-    let target = Executor::PrimaryOf(order.to.clone());
+    differences::check_supported(state, &command.to, command.accept_differences)?;
+    let target = Executor::PrimaryOf(command.to.clone());
     let new = NewTask {
         task: Task::TrialLoad(TrialLoad {
-            to: order.to,
-            take: Take::new(state, tenant, &order.operation, backup::Kind::Manual)?,
-            accept_differences: order.accept_differences,
+            to: command.to,
+            take: Take::new(state, tenant, &command.operation, backup::Kind::Manual)?,
+            accept_differences: command.accept_differences,
         }),
-        id: order.operation,
+        id: command.operation,
         kind: Kind::TrialLoad,
-        tenant: order.tenant,
+        tenant: command.tenant,
         steps: vec![
             (Goal::TakeBackup, Executor::Primary),
             (Goal::CreateRoles, target.clone()),

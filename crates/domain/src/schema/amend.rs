@@ -25,17 +25,17 @@ pub struct Baseline {
 
 /// Returns amended copies of the channel and the push. A push may omit versions that were squashed. Those versions are
 /// added to the returned push.
-pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Channel, Push), Refusal> {
-    let (mut channel, mut order) = (before.clone(), order.clone());
-    adopt_dump(&mut channel, &order);
-    set_baseline(&mut channel, &mut order)?;
-    if repair(&mut channel, &order) {
+pub(super) fn amend(state: &State, before: &Channel, command: &Push) -> Result<(Channel, Push), Refusal> {
+    let (mut channel, mut command) = (before.clone(), command.clone());
+    adopt_dump(&mut channel, &command);
+    set_baseline(&mut channel, &mut command)?;
+    if repair(&mut channel, &command) {
         let tenants = state.tenants.values();
-        for tenant in tenants.filter(|tenant| tenant.schema.channel == order.channel) {
+        for tenant in tenants.filter(|tenant| tenant.schema.channel == command.channel) {
             check_agent(state, tenant)?;
         }
     }
-    Ok((channel, order))
+    Ok((channel, command))
 }
 
 /// Runs after the push has been merged into the channel. Validates the baseline. If the push replaced a version, also
@@ -63,11 +63,11 @@ pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> 
 }
 
 /// Describes a push's repairs and baseline for the audit record.
-pub(super) fn summary(order: &Push) -> String {
+pub(super) fn summary(command: &Push) -> String {
     let mut text = String::new();
-    let files = order.versions.iter();
-    let files = files.chain(order.baseline.iter().map(|baseline| &baseline.migration));
-    let mut repaired = files.filter(|one| order.repair.contains(&one.name));
+    let files = command.versions.iter();
+    let files = files.chain(command.baseline.iter().map(|baseline| &baseline.migration));
+    let mut repaired = files.filter(|one| command.repair.contains(&one.name));
     for one in repaired.by_ref().take(NAMED_MAX) {
         text += &format!(", repair {} to checksum {:.12}", one.name, one.file.checksum);
     }
@@ -75,7 +75,7 @@ pub(super) fn summary(order: &Push) -> String {
         0 => {}
         more => text += &format!(", and {more} more repairs"),
     }
-    if let Some(Baseline { migration, stands_for }) = &order.baseline {
+    if let Some(Baseline { migration, stands_for }) = &command.baseline {
         text += &format!(", baseline {} for {} versions", migration.name, stands_for.len());
     }
     text
@@ -83,14 +83,14 @@ pub(super) fn summary(order: &Push) -> String {
 
 /// If the channel began as a dump, gives it the file names and the layout of the push. Renaming the versions is safe,
 /// because no migration tool has recorded the old names in a database.
-fn adopt_dump(channel: &mut Channel, order: &Push) {
-    let pairs = || channel.versions.iter().zip(&order.versions);
+fn adopt_dump(channel: &mut Channel, command: &Push) {
+    let pairs = || channel.versions.iter().zip(&command.versions);
     let is_same = pairs().all(|(old, new)| old.file.checksum == new.file.checksum);
-    if channel.layout != DUMP_LAYOUT || !is_same || order.versions.len() < channel.versions.len() {
+    if channel.layout != DUMP_LAYOUT || !is_same || command.versions.len() < channel.versions.len() {
         return;
     }
     let mut former = std::mem::take(&mut channel.former_checksums);
-    for (old, new) in channel.versions.iter_mut().zip(&order.versions) {
+    for (old, new) in channel.versions.iter_mut().zip(&command.versions) {
         if let Some(checksums) = former.remove(&old.name) {
             channel.former_checksums.insert(new.name.clone(), checksums);
         }
@@ -98,14 +98,14 @@ fn adopt_dump(channel: &mut Channel, order: &Push) {
             *old = new.clone();
         }
     }
-    channel.layout.clone_from(&order.layout);
+    channel.layout.clone_from(&command.layout);
 }
 
-fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
-    let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
+fn set_baseline(channel: &mut Channel, command: &mut Push) -> Result<(), Refusal> {
+    let Some(mut new) = command.baseline.take().or_else(|| take_stored(channel, command)) else {
         // The push has no baseline, perhaps only because the pushed folder is older than the squash. Keep the stored
         // baseline unless `replace` is set.
-        if order.replace {
+        if command.replace {
             channel.baseline = None;
         }
         return Ok(());
@@ -114,20 +114,20 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
     let is_same = |old: &&Baseline| old.migration.name == *name && old.stands_for == new.stands_for;
     match channel.baseline.as_ref().filter(is_same) {
         Some(old) if old.migration.file.checksum == new.migration.file.checksum => new = old.clone(),
-        Some(old) if !order.repair.contains(name) && !order.replace => {
+        Some(old) if !command.repair.contains(name) && !command.replace => {
             let why = format!(
                 "the baseline {name} of {} has changed since it was pushed; restore {}, or push with --repair",
-                order.channel, old.migration.file.path
+                command.channel, old.migration.file.path
             );
             return Err(Refusal::field("versions", why));
         }
         _ => {}
     }
     for (index, version) in channel.versions.iter().enumerate() {
-        let is_missing = || order.versions.iter().all(|other| other.name != version.name);
+        let is_missing = || command.versions.iter().all(|other| other.name != version.name);
         if new.stands_for.contains(&version.name) && is_missing() {
-            let index = index.min(order.versions.len());
-            order.versions.insert(index, version.clone());
+            let index = index.min(command.versions.len());
+            command.versions.insert(index, version.clone());
         }
     }
     channel.baseline = Some(new);
@@ -137,20 +137,20 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
 /// If the push lists the channel's baseline file among its versions, removes that entry and returns it as a baseline.
 /// After a squash, the pushed folder lists that file like any other migration, but the file must not be appended as a
 /// new version.
-fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
+fn take_stored(channel: &Channel, command: &mut Push) -> Option<Baseline> {
     let stored = channel.baseline.as_ref()?;
     let is_it = |new: &Migration| {
         let is_version = |old: &Migration| old.name == new.name && old.file.checksum == new.file.checksum;
         new.name == stored.migration.name && !channel.versions.iter().any(is_version)
     };
-    let index = order.versions.iter().position(is_it)?;
-    Some(Baseline { migration: order.versions.remove(index), stands_for: stored.stands_for.clone() })
+    let index = command.versions.iter().position(is_it)?;
+    Some(Baseline { migration: command.versions.remove(index), stands_for: stored.stands_for.clone() })
 }
 
 /// Applies the push's repairs, and returns whether any version's text changed.
-fn repair(channel: &mut Channel, order: &Push) -> bool {
+fn repair(channel: &mut Channel, command: &Push) -> bool {
     let mut has_repaired = false;
-    for new in order.versions.iter().filter(|new| order.repair.contains(&new.name)) {
+    for new in command.versions.iter().filter(|new| command.repair.contains(&new.name)) {
         let is_outdated =
             |old: &&mut Migration| old.name == new.name && old.file.checksum != new.file.checksum;
         if let Some(old) = channel.versions.iter_mut().find(is_outdated) {

@@ -85,9 +85,9 @@ impl Upload {
 }
 
 /// Stores chunks. If an unused chunk is uploaded again, it is kept for another [`UNUSED_KEEP_MS`].
-pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Refusal> {
+pub fn upload(state: &mut State, at: Stamp, command: Upload) -> Result<Change, Refusal> {
     let mut changed = false;
-    for (index, chunk) in order.chunks.into_iter().enumerate() {
+    for (index, chunk) in command.chunks.into_iter().enumerate() {
         if !(1..=CHUNK_BYTES_MAX).contains(&chunk.bytes().len()) {
             let why = format!("must have 1 to {CHUNK_BYTES_MAX} bytes");
             return Err(Refusal::field(&format!("chunks[{index}]"), why));

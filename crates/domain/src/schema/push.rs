@@ -93,8 +93,8 @@ pub struct Pushed {
 }
 
 /// Creates or extends a channel. All chunks of the new files must already have been uploaded.
-pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(Change, Pushed), Refusal> {
-    let (mut channel, pushed) = merge(state, order)?;
+pub fn push(state: &mut State, at: Stamp, actor: &str, command: &Push) -> Result<(Change, Pushed), Refusal> {
+    let (mut channel, pushed) = merge(state, command)?;
     if !pushed.changed {
         return Ok((Change::none(), pushed));
     }
@@ -109,30 +109,30 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     let has_work = |before: &Arc<Channel>| {
         pushed.repeatables_changed || before.applied_options() != channel.applied_options()
     };
-    if state.schemas.get(&order.channel).is_some_and(has_work) {
+    if state.schemas.get(&command.channel).is_some_and(has_work) {
         channel.repeatables_changed = Some(at);
     }
-    drift::request_after_repair(state, order, &channel);
-    if let Some(before) = state.schemas.insert(order.channel.clone(), Arc::new(channel)) {
-        rollout::files_pushed(state, &order.channel, &before);
+    drift::request_after_repair(state, command, &channel);
+    if let Some(before) = state.schemas.insert(command.channel.clone(), Arc::new(channel)) {
+        rollout::files_pushed(state, &command.channel, &before);
     }
-    rollout::channel_replaced(state, &order.channel);
+    rollout::channel_replaced(state, &command.channel);
     chunk::update_references(state, at);
-    Ok((Change::of(AuditResource::Channel(order.channel.clone())), pushed))
+    Ok((Change::of(AuditResource::Channel(command.channel.clone())), pushed))
 }
 
 /// Applies the push to a copy of the channel, and stores the copy as `name`. The copy is used to try the push on a
 /// scratch database.
-pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
+pub(crate) fn push_copy(state: &mut State, at: Stamp, command: &Push, name: &Name) -> Result<(), Refusal> {
     let mut after = state.clone();
-    let (_, pushed) = push(&mut after, at, "", order)?;
+    let (_, pushed) = push(&mut after, at, "", command)?;
     let extends = state.cluster.version >= RELEASE_0_5 && pushed.kept > 0 && pushed.added > 0;
     let copy = Channel {
         current: None,
         new_tenant_limit: None,
         earlier_files: Vec::new(),
         trial_adds_after: extends.then_some(pushed.kept),
-        ..versions::pushed(&after, &order.channel)?.clone()
+        ..versions::pushed(&after, &command.channel)?.clone()
     };
     state.schemas.insert(name.clone(), Arc::new(copy));
     chunk::update_references(state, at);
@@ -140,8 +140,8 @@ pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name)
 }
 
 /// The chunks that must be uploaded before this push. The set is empty if the push would be refused anyway.
-pub fn missing_chunks(state: &State, order: &Push) -> BTreeSet<ChunkHash> {
-    let Ok((channel, _)) = merge(state, order) else {
+pub fn missing_chunks(state: &State, command: &Push) -> BTreeSet<ChunkHash> {
+    let Ok((channel, _)) = merge(state, command) else {
         return BTreeSet::new();
     };
     let missing = channel.chunks().filter(|hash| !state.schema_chunks.contains_key(*hash));
@@ -149,10 +149,10 @@ pub fn missing_chunks(state: &State, order: &Push) -> BTreeSet<ChunkHash> {
 }
 
 /// The channel's content after the push.
-fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
-    check(state, order)?;
+fn merge(state: &State, command: &Push) -> Result<(Channel, Pushed), Refusal> {
+    check(state, command)?;
     let empty = Channel {
-        layout: order.layout.clone(),
+        layout: command.layout.clone(),
         versions: Vec::new(),
         repeatables: Vec::new(),
         seeds: Vec::new(),
@@ -169,16 +169,16 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         earlier_files: Vec::new(),
         trial_adds_after: None,
     };
-    let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
+    let stored = state.schemas.get(&command.channel).map_or(&empty, Arc::as_ref);
     let can_amend = state.cluster.version >= RELEASE_0_2;
-    let amended = can_amend.then(|| amend::amend(state, stored, order)).transpose()?;
-    let (before, order) = match &amended {
-        Some((before, order)) => (before, order),
-        None => (stored, order),
+    let amended = can_amend.then(|| amend::amend(state, stored, command)).transpose()?;
+    let (before, command) = match &amended {
+        Some((before, command)) => (before, command),
+        None => (stored, command),
     };
-    let incoming = by_name(&order.versions);
-    let kept = match first_conflict(before, order, &incoming, can_amend) {
-        Some(conflict) => conflict.resolve(state, order)?,
+    let incoming = by_name(&command.versions);
+    let kept = match first_conflict(before, command, &incoming, can_amend) {
+        Some(conflict) => conflict.resolve(state, command)?,
         None => before.versions.len(),
     };
     let mut pushed =
@@ -195,8 +195,8 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     }
     let existing = by_name(&before.versions[..kept]);
     let is_kept = |version: &Migration| existing.contains_key(version.name.as_str());
-    let last_kept = order.versions.iter().rposition(is_kept).unwrap_or(0);
-    for (position, version) in order.versions.iter().enumerate() {
+    let last_kept = command.versions.iter().rposition(is_kept).unwrap_or(0);
+    for (position, version) in command.versions.iter().enumerate() {
         if !is_kept(version) {
             versions.push(version.clone());
             pushed.added += 1;
@@ -204,11 +204,11 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         }
     }
 
-    let seeds = order.seeds.as_deref().unwrap_or(&before.seeds);
+    let seeds = command.seeds.as_deref().unwrap_or(&before.seeds);
     let mut after = Channel {
-        layout: order.layout.clone(),
+        layout: command.layout.clone(),
         versions,
-        repeatables: reuse_stored(&before.repeatables, &order.repeatables),
+        repeatables: reuse_stored(&before.repeatables, &command.repeatables),
         seeds: reuse_stored(&before.seeds, seeds),
         revision: before.revision,
         pushed_at: before.pushed_at,
@@ -217,24 +217,24 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         former_checksums: before.former_checksums.clone(),
         current: before.current.filter(|_| pushed.added == 0 && pushed.replaced == 0),
         repeatables_changed: before.repeatables_changed,
-        large_objects: before.large_objects || order.large_objects,
-        settings: before.settings.merge(state, &order.channel, &order.settings)?,
+        large_objects: before.large_objects || command.large_objects,
+        settings: before.settings.merge(state, &command.channel, &command.settings)?,
         earlier_files: before.earlier_files.clone(),
         trial_adds_after: None,
         // The limit withholds the versions above it from new tenants. Clear it if this push replaces all of them.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
-    if kept > 0 && pushed.added > 0 && new_versions::are_held_back(state, &order.channel, &after) {
+    if kept > 0 && pushed.added > 0 && new_versions::are_held_back(state, &command.channel, &after) {
         after.hold_back_after(before.current.unwrap_or(pushed.kept).min(pushed.kept));
     }
     if state.cluster.version >= RELEASE_0_3 {
-        super::earlier_versions::update(state, &order.channel, before, &mut after, pushed.kept);
+        super::earlier_versions::update(state, &command.channel, before, &mut after, pushed.kept);
     }
     amend::finish(&mut after, kept)?;
     check_size(&after)?;
     for feature in features::needed_by(&after) {
         if !features::needed_by(stored).any(|before| before == feature) {
-            let mut tenants = state.tenants.values().filter(|t| t.schema.channel == order.channel);
+            let mut tenants = state.tenants.values().filter(|t| t.schema.channel == command.channel);
             tenants.try_for_each(|tenant| features::require_for(state, tenant, feature, "channel"))?;
         }
     }
@@ -244,15 +244,15 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     Ok((after, pushed))
 }
 
-fn check(state: &State, order: &Push) -> Result<(), Refusal> {
-    super::code_migrations::refuse_exec(state, &order.channel)?;
-    if order.versions.is_empty() && order.repeatables.is_empty() && order.baseline.is_none() {
+fn check(state: &State, command: &Push) -> Result<(), Refusal> {
+    super::code_migrations::refuse_exec(state, &command.channel)?;
+    if command.versions.is_empty() && command.repeatables.is_empty() && command.baseline.is_none() {
         return Err(Refusal::field("versions", "is empty; push at least one migration"));
     }
     let lists = [
-        ("versions", order.versions.as_slice()),
-        ("repeatables", &order.repeatables),
-        ("seeds", order.seeds.as_deref().unwrap_or_default()),
+        ("versions", command.versions.as_slice()),
+        ("repeatables", &command.repeatables),
+        ("seeds", command.seeds.as_deref().unwrap_or_default()),
     ];
     for (field, list) in lists {
         let mut names = BTreeSet::new();
@@ -260,7 +260,7 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
             return Err(Refusal::field(field, format!("has {} twice; rename one", twice.name)));
         }
     }
-    if !state.schemas.contains_key(&order.channel) && state.schemas.len() >= CHANNELS_MAX {
+    if !state.schemas.contains_key(&command.channel) && state.schemas.len() >= CHANNELS_MAX {
         let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
         return Err(Refusal::field("channel", why));
     }
@@ -268,9 +268,9 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
     // never seen the local files and cannot compare them. It checks only that no tenant has more versions than the
     // push.
     let is_ahead = |tenant: &Tenant| {
-        tenant.schema.channel == order.channel && tenant.schema.applied as usize > order.versions.len()
+        tenant.schema.channel == command.channel && tenant.schema.applied as usize > command.versions.len()
     };
-    if !state.schemas.contains_key(&order.channel)
+    if !state.schemas.contains_key(&command.channel)
         && let Some(tenant) = state.tenants.values().find(|tenant| is_ahead(tenant))
     {
         let why = format!(
@@ -278,8 +278,8 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
              push the same migrations, or push to another channel",
             tenant.slug,
             tenant.schema.applied,
-            order.channel,
-            order.versions.len()
+            command.channel,
+            command.versions.len()
         );
         return Err(Refusal::field("versions", why));
     }
@@ -314,11 +314,11 @@ struct Conflict {
 
 fn first_conflict(
     before: &Channel,
-    order: &Push,
+    command: &Push,
     incoming: &BTreeMap<&str, &Migration>,
     can_amend: bool,
 ) -> Option<Conflict> {
-    let channel = &order.channel;
+    let channel = &command.channel;
     let or = |remedy: &'static str| if can_amend { remedy } else { "" };
     let beside_dump = match before.layout.as_str() {
         DUMP_LAYOUT => or(", such as 002_name.sql in the dump's folder, and push that folder"),
@@ -330,17 +330,17 @@ fn first_conflict(
         "golang-migrate" => "",
         _ => or(", or push with --allow-out-of-order"),
     };
-    if before.layout != order.layout {
+    if before.layout != command.layout {
         return Some(Conflict {
             index: 0,
             field: "layout",
-            problem: format!("channel {channel} has layout {}, not {}", before.layout, order.layout),
+            problem: format!("channel {channel} has layout {}, not {}", before.layout, command.layout),
             remedy: "push this folder to another channel".to_owned(),
         });
     }
     before.versions.iter().enumerate().find_map(|(index, old)| {
         let version = format!("version {} of {channel}, {},", index + 1, old.name);
-        let in_its_place = order.versions.get(index).filter(|new| new.name != old.name);
+        let in_its_place = command.versions.get(index).filter(|new| new.name != old.name);
         let (problem, remedy) = match (incoming.get(old.name.as_str()), in_its_place) {
             (None, _) => (
                 format!("{version} is missing from the folder"),
@@ -358,7 +358,7 @@ fn first_conflict(
                     or(". To correct it only for tenants that have not applied it, push with --repair")
                 ),
             ),
-            (_, Some(early)) if !order.allow_out_of_order => (
+            (_, Some(early)) if !command.allow_out_of_order => (
                 format!("{} sorts before {version} which is already pushed", early.name),
                 format!("renumber {} so that it comes last{out_of_order}", early.name),
             ),
@@ -370,12 +370,12 @@ fn first_conflict(
 
 impl Conflict {
     /// Returns how many existing versions are kept. Refuses the push if the versions after them may not be replaced.
-    fn resolve(self, state: &State, order: &Push) -> Result<usize, Refusal> {
+    fn resolve(self, state: &State, command: &Push) -> Result<usize, Refusal> {
         let Conflict { problem, remedy, .. } = &self;
         let user = state.tenants.values().find(|tenant| {
-            tenant.schema.channel == order.channel && highest_version(state, tenant) as usize > self.index
+            tenant.schema.channel == command.channel && highest_version(state, tenant) as usize > self.index
         });
-        let why = match (user, order.replace) {
+        let why = match (user, command.replace) {
             (None, true) => return Ok(self.index),
             (None, false) => {
                 format!("{problem}; {remedy}. No tenant has applied it, so you can also push with --replace")

@@ -27,31 +27,31 @@ pub struct SetAllowlist {
 }
 
 /// Opens the operation. The tenant's stored list changes only after the HBA rules have been updated.
-pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> Result<Change, Refusal> {
-    if state.operations.contains_key(&order.operation) {
-        return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
+pub fn allow(state: &mut State, at: Stamp, actor: &str, command: SetAllowlist) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&command.operation) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", command.operation)));
     }
-    let got = order.allowlist.len();
+    let got = command.allowlist.len();
     if got > ALLOWLIST_MAX {
         let why = format!("has {got}; at most {ALLOWLIST_MAX} are allowed");
         return Err(Refusal::field("allowlist_cidrs", why));
     }
-    let tenant = state.tenant(&order.tenant)?;
-    tenant.check_etag(&order.etag)?;
+    let tenant = state.tenant(&command.tenant)?;
+    tenant.check_etag(&command.etag)?;
     features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
-    if operation::is_free(state, tenant, order.turn)? {
-        state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation))?;
+    if operation::is_free(state, tenant, command.turn)? {
+        state.edit_tenant(&command.tenant, at, |tenant| hold(tenant, &command.operation))?;
     }
     let opening = NewOperation {
-        id: order.operation.clone(),
+        id: command.operation.clone(),
         kind: Kind::Allow,
-        tenant: order.tenant,
-        wanted: Some(DesiredChange::Allowlist(order.allowlist)),
-        priority: order.turn.priority,
+        tenant: command.tenant,
+        wanted: Some(DesiredChange::Allowlist(command.allowlist)),
+        priority: command.turn.priority,
     };
     let change = operation::open(state, at, actor, opening)?;
-    operation::edit(state, &order.operation, |operation| {
-        operation.ends_all = order.ends_all;
+    operation::edit(state, &command.operation, |operation| {
+        operation.ends_all = command.ends_all;
     });
     Ok(change)
 }

@@ -41,19 +41,19 @@ impl Start {
     }
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
-    tenant.check_etag(&order.etag)?;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
+    tenant.check_etag(&command.etag)?;
     // Check the standbys' agents too, because one of them may have to finish or undo the step.
     let (group, step) = (state.group(&tenant.placement.group)?, Goal::ChangeSettings.as_str());
     if let Some(why) = group.missing_capability(state, step, "to change a tenant's database settings") {
         return Err(Refusal::field("tenant.database_settings", why));
     }
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Configure,
-        tenant: order.tenant,
-        task: Task::Configure(Configure { changes: order.changes }),
+        tenant: command.tenant,
+        task: Task::Configure(Configure { changes: command.changes }),
         steps: vec![(Goal::ChangeSettings, Executor::Primary)],
         turn: SchedulingOptions::default(),
     };

@@ -118,38 +118,38 @@ pub fn consequence(state: &State, tenant: &TenantId, order: SetQuota) -> Option<
     )))
 }
 
-pub(crate) fn set(state: &mut State, at: Stamp, order: Set) -> Result<Change, Refusal> {
-    let id = order.update.tenant.clone();
+pub(crate) fn set(state: &mut State, at: Stamp, command: Set) -> Result<Change, Refusal> {
+    let id = command.update.tenant.clone();
     let before = state.tenant(&id)?;
-    before.check_etag(&order.update.etag)?;
+    before.check_etag(&command.update.etag)?;
     before.check_has_database()?;
-    if let Some(regions) = &order.regions {
+    if let Some(regions) = &command.regions {
         check_regions(state, before, regions)?;
     }
-    if order.class == Some(Class::Dedicated) && before.class != Class::Dedicated {
+    if command.class == Some(Class::Dedicated) && before.class != Class::Dedicated {
         check_alone(state, before)?;
     }
-    if let Some(connections) = order.connections {
+    if let Some(connections) = command.connections {
         if !(1..=1000).contains(&connections) {
             return Err(Refusal::field("tenant.limits.connections", "must be 1 to 1000"));
         }
         check_agents(state, before, "tenant.limits.connections")?;
     }
-    if let Some(SetQuota { quota: Some(quota), size_bytes }) = order.quota {
+    if let Some(SetQuota { quota: Some(quota), size_bytes }) = command.quota {
         check_quota(state, before, quota, size_bytes)?;
     }
 
-    if order.connections.is_some() || order.quota.is_some() {
+    if command.connections.is_some() || command.quota.is_some() {
         let limits = state.tenant_limits.entry(id.clone()).or_default();
-        limits.quota = order.quota.map_or(limits.quota, |set| set.quota);
+        limits.quota = command.quota.map_or(limits.quota, |set| set.quota);
     }
-    tenant::update(state, at, order.update)?;
+    tenant::update(state, at, command.update)?;
     state.edit_tenant(&id, at, |tenant| {
-        if let Some(regions) = order.regions {
+        if let Some(regions) = command.regions {
             tenant.regions = regions;
         }
-        tenant.class = order.class.unwrap_or(tenant.class);
-        tenant.connections_max = order.connections.unwrap_or(tenant.connections_max);
+        tenant.class = command.class.unwrap_or(tenant.class);
+        tenant.connections_max = command.connections.unwrap_or(tenant.connections_max);
         Ok(())
     })
 }

@@ -236,14 +236,14 @@ pub(crate) fn rebuild(state: &mut State) {
     state.location_history.unread_until = (state.ended.len() >= ENDED_MAX).then_some(state.revision);
 }
 
-pub(crate) fn backfill(state: &mut State, order: Backfill) -> Change {
+pub(crate) fn backfill(state: &mut State, command: Backfill) -> Change {
     if state.location_history.unread_until.is_none() {
         return Change::none();
     }
-    for (tenant, visit) in order.visits {
+    for (tenant, visit) in command.visits {
         add(state, &tenant, visit);
     }
-    if order.is_last {
+    if command.is_last {
         state.location_history.unread_until = None;
     }
     Change::of(AuditResource::Cluster)

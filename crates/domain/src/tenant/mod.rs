@@ -267,15 +267,15 @@ pub const CLAIMS_MAX: usize = 64;
 pub const ALLOWLIST_MAX: usize = 256;
 
 /// Reserves the claims, places the database and opens the onboarding operation, all in one change.
-pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
+pub fn create(state: &mut State, at: Stamp, actor: &str, command: Create) -> Result<Change, Refusal> {
     let opening = NewOperation {
-        id: order.operation.clone(),
+        id: command.operation.clone(),
         kind: Kind::Onboard,
-        tenant: order.id.clone(),
+        tenant: command.id.clone(),
         wanted: None,
-        priority: order.turn.priority,
+        priority: command.turn.priority,
     };
-    reserve(state, at, order, None)?;
+    reserve(state, at, command, None)?;
     crate::stream::cdc::follow_channel(state, &opening.tenant);
     operation::open(state, at, actor, opening)
 }
@@ -286,77 +286,82 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
 pub(crate) fn reserve(
     state: &mut State,
     at: Stamp,
-    order: Create,
+    command: Create,
     fallback: Option<&Name>,
 ) -> Result<(), Refusal> {
-    check(state, &order)?;
-    let Some(home) = order.regions.first().cloned() else {
+    check(state, &command)?;
+    let Some(home) = command.regions.first().cloned() else {
         return Err(Refusal::field("region_policy.home", "is required"));
     };
-    let placed = group::place(state, &home, &order).or_else(|refusal| {
-        let fallback = fallback.filter(|region| order.regions.contains(region));
-        fallback.and_then(|region| group::place(state, region, &order).ok()).ok_or(refusal)
+    let placed = group::place(state, &home, &command).or_else(|refusal| {
+        let fallback = fallback.filter(|region| command.regions.contains(region));
+        fallback.and_then(|region| group::place(state, region, &command).ok()).ok_or(refusal)
     });
     let group = placed?.name.clone();
-    insert(state, at, order, group)
+    insert(state, at, command, group)
 }
 
 /// Like [`reserve`], for a database whose group is already decided.
-pub(crate) fn reserve_on(state: &mut State, at: Stamp, order: Create, group: Name) -> Result<(), Refusal> {
-    check(state, &order)?;
-    insert(state, at, order, group)
+pub(crate) fn reserve_on(state: &mut State, at: Stamp, command: Create, group: Name) -> Result<(), Refusal> {
+    check(state, &command)?;
+    insert(state, at, command, group)
 }
 
-fn insert(state: &mut State, at: Stamp, order: Create, group: Name) -> Result<(), Refusal> {
-    if !order.database_settings.is_empty() {
-        state.database_settings.insert(order.id.clone(), order.database_settings);
+fn insert(state: &mut State, at: Stamp, command: Create, group: Name) -> Result<(), Refusal> {
+    if !command.database_settings.is_empty() {
+        state.database_settings.insert(command.id.clone(), command.database_settings);
     }
-    if order.encrypted {
-        state.encryption.tenants.insert(order.id.clone());
+    if command.encrypted {
+        state.encryption.tenants.insert(command.id.clone());
     }
-    if let Some(locale) = order.locale {
-        state.locales.insert(order.id.clone(), locale);
+    if let Some(locale) = command.locale {
+        state.locales.insert(command.id.clone(), locale);
     }
 
-    let mut claims = vec![Claim::Slug(order.slug.clone())];
-    claims.extend(order.claims);
+    let mut claims = vec![Claim::Slug(command.slug.clone())];
+    claims.extend(command.claims);
     claims.sort();
     claims.dedup();
     for claim in &claims {
         if state.claims.contains_key(claim) {
             return Err(Refusal::ClaimTaken(claim.clone()));
         }
-        state.claims.insert(claim.clone(), order.id.clone());
+        state.claims.insert(claim.clone(), command.id.clone());
     }
 
     let tenant = Tenant {
-        id: order.id.clone(),
-        slug: order.slug,
-        display_name: order.display_name,
+        id: command.id.clone(),
+        slug: command.slug,
+        display_name: command.display_name,
         status: Status::Provisioning,
         access_mode: AccessMode::ReadWrite,
-        regions: order.regions,
-        class: order.class,
+        regions: command.regions,
+        class: command.class,
         claims: claims.into(),
         placement: Placement { group, number: PlacementNumber(1) },
-        schema: Schema { channel: order.channel, target: order.target, applied: 0, checksum: String::new() },
-        allowlist: order.allowlist,
-        connections_max: order.connections_max,
-        settings: order.settings,
-        labels: order.labels,
+        schema: Schema {
+            channel: command.channel,
+            target: command.target,
+            applied: 0,
+            checksum: String::new(),
+        },
+        allowlist: command.allowlist,
+        connections_max: command.connections_max,
+        settings: command.settings,
+        labels: command.labels,
         credential: Credential {
             version: 1,
             active: Slot::A,
-            a: order.credential_a,
-            b: order.credential_b,
+            a: command.credential_a,
+            b: command.credential_b,
             rotated: None,
         },
-        audit_key: order.audit_key,
+        audit_key: command.audit_key,
         legal_hold: false,
         created: at,
         updated: at,
         modified: state.revision.next(),
-        operation: Some(order.operation.clone()),
+        operation: Some(command.operation.clone()),
         dispute: None,
         unready: None,
         digest: CachedDigest::default(),
@@ -365,31 +370,31 @@ fn insert(state: &mut State, at: Stamp, order: Create, group: Name) -> Result<()
     Ok(())
 }
 
-fn check(state: &State, order: &Create) -> Result<(), Refusal> {
-    if state.tenants.contains_key(&order.id) || state.tombstones.contains_key(&order.id) {
-        return Err(Refusal::AlreadyExists(format!("tenant {}", order.id)));
+fn check(state: &State, command: &Create) -> Result<(), Refusal> {
+    if state.tenants.contains_key(&command.id) || state.tombstones.contains_key(&command.id) {
+        return Err(Refusal::AlreadyExists(format!("tenant {}", command.id)));
     }
-    if state.operations.contains_key(&order.operation) {
-        return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
+    if state.operations.contains_key(&command.operation) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", command.operation)));
     }
-    for region in &order.regions {
+    for region in &command.regions {
         if !state.regions.contains_key(region) {
             return Err(Refusal::RegionUnknown(region.clone()));
         }
     }
     let bounds = [
-        ("claims", order.claims.len(), CLAIMS_MAX - 1),
-        ("allowlist_cidrs", order.allowlist.len(), ALLOWLIST_MAX),
-        ("labels", order.labels.len(), LABELS_MAX),
-        ("settings", order.settings.len(), LABELS_MAX),
-        ("display_name", order.display_name.len(), 200),
+        ("claims", command.claims.len(), CLAIMS_MAX - 1),
+        ("allowlist_cidrs", command.allowlist.len(), ALLOWLIST_MAX),
+        ("labels", command.labels.len(), LABELS_MAX),
+        ("settings", command.settings.len(), LABELS_MAX),
+        ("display_name", command.display_name.len(), 200),
     ];
     for (field, got, max) in bounds {
         if got > max {
             return Err(Refusal::field(field, format!("has {got}; at most {max} are allowed")));
         }
     }
-    if !(1..=1000).contains(&order.connections_max) {
+    if !(1..=1000).contains(&command.connections_max) {
         return Err(Refusal::field("limits.connections", "must be 1 to 1000"));
     }
     Ok(())
@@ -422,30 +427,30 @@ impl Update {
     }
 }
 
-/// Changes only the fields that are set in `order`.
-pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Refusal> {
+/// Changes only the fields that are set in `command`.
+pub fn update(state: &mut State, at: Stamp, command: Update) -> Result<Change, Refusal> {
     for (field, len) in [
-        ("labels", order.labels.as_ref().map_or(0, BTreeMap::len)),
-        ("settings", order.settings.as_ref().map_or(0, BTreeMap::len)),
+        ("labels", command.labels.as_ref().map_or(0, BTreeMap::len)),
+        ("settings", command.settings.as_ref().map_or(0, BTreeMap::len)),
     ] {
         if len > LABELS_MAX {
             return Err(Refusal::field(field, format!("has {len}; at most {LABELS_MAX} are allowed")));
         }
     }
-    let before = state.tenant(&order.tenant)?;
-    before.check_etag(&order.etag)?;
+    let before = state.tenant(&command.tenant)?;
+    before.check_etag(&command.etag)?;
     let former_claims = before.claims.clone();
-    let claims = order.claims.map(|wanted| checked_claims(state, before, wanted));
+    let claims = command.claims.map(|wanted| checked_claims(state, before, wanted));
     let claims = claims.transpose()?;
     if let Some(claims) = &claims {
         for claim in former_claims.iter() {
             state.claims.remove(claim);
         }
         for claim in claims.iter() {
-            state.claims.insert(claim.clone(), order.tenant.clone());
+            state.claims.insert(claim.clone(), command.tenant.clone());
         }
     }
-    state.edit_tenant(&order.tenant, at, |tenant| {
+    state.edit_tenant(&command.tenant, at, |tenant| {
         if let Some(claims) = claims {
             // After a registry restore, `dispute.claims` lists the claims that `resume` will give back to the tenant.
             // Remove the claims that the tenant now holds. Otherwise `resume` would fail because they are already
@@ -455,13 +460,13 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
             }
             tenant.claims = claims;
         }
-        if let Some(name) = order.display_name {
+        if let Some(name) = command.display_name {
             tenant.display_name = name;
         }
-        if let Some(labels) = order.labels {
+        if let Some(labels) = command.labels {
             tenant.labels = labels;
         }
-        if let Some(settings) = order.settings {
+        if let Some(settings) = command.settings {
             tenant.settings = settings;
         }
         Ok(())
@@ -559,29 +564,29 @@ pub struct Delete {
 }
 
 /// Stops resolving the tenant and opens the offboarding operation.
-pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Result<Change, Refusal> {
-    if state.operations.contains_key(&order.operation) {
-        return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
+pub fn delete(state: &mut State, at: Stamp, actor: &str, command: Delete) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&command.operation) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", command.operation)));
     }
-    let tenant = state.tenant(&order.tenant)?;
-    tenant.check_etag(&order.etag)?;
-    let is_free = operation::is_free(state, tenant, order.turn)?;
-    tenant.check_confirmed(&order.confirm)?;
+    let tenant = state.tenant(&command.tenant)?;
+    tenant.check_etag(&command.etag)?;
+    let is_free = operation::is_free(state, tenant, command.turn)?;
+    tenant.check_confirmed(&command.confirm)?;
     let has_store = backup::store::for_tenant(state, tenant).is_some();
-    adoption::check_deletion(state, tenant, !has_store && !order.skip_backup)?;
-    if !order.skip_backup && has_store {
+    adoption::check_deletion(state, tenant, !has_store && !command.skip_backup)?;
+    if !command.skip_backup && has_store {
         crate::group::integrity::guard::check_source(state, tenant)?;
-        return backup::deleted::delete_with_backup(state, at, actor, order);
+        return backup::deleted::delete_with_backup(state, at, actor, command);
     }
     if is_free {
-        state.edit_tenant(&order.tenant, at, |tenant| hold_to_delete(tenant, &order.operation))?;
+        state.edit_tenant(&command.tenant, at, |tenant| hold_to_delete(tenant, &command.operation))?;
     }
     let opening = NewOperation {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Offboard,
-        tenant: order.tenant,
+        tenant: command.tenant,
         wanted: None,
-        priority: order.turn.priority,
+        priority: command.turn.priority,
     };
     operation::open(state, at, actor, opening)
 }

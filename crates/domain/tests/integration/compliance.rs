@@ -9,7 +9,7 @@ use reeve_domain::backup::{self, policy};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
 use reeve_domain::compliance::data_access::{self, AccessLog};
 use reeve_domain::compliance::{self, Check, Observed, Outcome, TenantReport};
-use reeve_domain::group::encryption::{Folder, Order, Report, Status};
+use reeve_domain::group::encryption::{EncryptionCommand, Folder, Report, Status};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements};
@@ -101,7 +101,10 @@ fn attested_encryption_is_reported_as_not_checked() {
     };
     detect(&mut world, Status::NotEncrypted);
     expect(&world, "encryption_at_rest", Failed, "vn-1 is not encrypted");
-    world.say(Command::Encryption(Order::Attest { member: name("vn-1"), evidence: Some("vol-1".into()) }));
+    world.say(Command::Encryption(EncryptionCommand::Attest {
+        member: name("vn-1"),
+        evidence: Some("vol-1".into()),
+    }));
     expect(&world, "encryption_at_rest", NotChecked, "vol-1");
     detect(&mut world, Status::Encrypted);
     expect(&world, "encryption_at_rest", Passed, "dm-crypt");

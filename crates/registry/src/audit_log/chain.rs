@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use imbl::OrdMap;
-use reeve_domain::audit::store::{MemberHead, Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, MemberHead, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -149,7 +149,7 @@ pub(super) async fn append(
             if let Some(detail) = segment.break_after(&head) {
                 warn!(%member, detail, "a member's chain of audit records is broken");
                 let member = member.clone();
-                propose(node, Order::Break { member, detail }).await?;
+                propose(node, AuditStoreCommand::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
             let written = written.inspect_err(|_| copy::compare_soon(node, &stores.current));
@@ -259,7 +259,7 @@ pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
         all.filter(|(name, head)| committed.get(name) != Some(head)).collect();
     match advanced.is_empty() {
         true => Ok(()),
-        false => propose(node, Order::Heads(advanced)).await,
+        false => propose(node, AuditStoreCommand::Heads(advanced)).await,
     }
 }
 

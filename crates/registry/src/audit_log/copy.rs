@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use reeve_domain::State;
 use reeve_domain::audit::store::copy::{self, Coverage, Report};
-use reeve_domain::audit::store::{Order, UsedStore, layout};
+use reeve_domain::audit::store::{AuditStoreCommand, UsedStore, layout};
 use reeve_domain::backup::Store;
 use reeve_domain::values::Name;
 use reeve_storage::store::StoreError;
@@ -197,7 +197,7 @@ async fn report(
     if !report.is_news(&node.consensus.published().state) {
         return Ok(());
     }
-    propose(node, Order::Copied(report)).await
+    propose(node, AuditStoreCommand::Copied(report)).await
 }
 
 async fn open(node: &NodeContext, copy: &Store) -> Result<AuditStore, String> {

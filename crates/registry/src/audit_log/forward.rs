@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_domain::audit::store::search::{Event, POSTGRES};
-use reeve_domain::audit::store::{Order, Position, tenants};
+use reeve_domain::audit::store::{AuditStoreCommand, Position, tenants};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, TenantId};
 use tokio::time::{Instant, sleep, timeout};
@@ -115,7 +115,7 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
     progress.position = next;
     progress.is_dirty |= events.iter().any(|event| !event.action.starts_with("audit."));
     if progress.is_dirty && progress.committed.elapsed() >= COMMIT_EVERY {
-        propose(node, Order::Forwarded(progress.position.clone())).await?;
+        propose(node, AuditStoreCommand::Forwarded(progress.position.clone())).await?;
         (progress.committed, progress.is_dirty) = (Instant::now(), false);
     }
     read.map(|()| events.len())

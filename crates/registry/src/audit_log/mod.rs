@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use reeve_domain::Command;
-use reeve_domain::audit::store::Order;
+use reeve_domain::audit::store::AuditStoreCommand;
 use reeve_domain::audit::store::reports::Reports;
 use tokio::runtime::Handle;
 
@@ -71,10 +71,10 @@ pub(crate) fn reports(node: &NodeContext) -> Reports {
     memory(node).reports.clone()
 }
 
-async fn propose(node: &NodeContext, order: Order) -> Result<(), String> {
+async fn propose(node: &NodeContext, command: AuditStoreCommand) -> Result<(), String> {
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| error.to_string())?;
-    let committed = policy::propose(node, permit, Command::AuditStore(order), PROPOSE_TIMEOUT).await;
+    let committed = policy::propose(node, permit, Command::AuditStore(command), PROPOSE_TIMEOUT).await;
     let outcome = committed.map_err(|error| error.to_string())?.outcome;
     outcome.map(drop).map_err(|refusal| refusal.to_string())
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use reeve_audit::checkpoint::Signed;
 use reeve_audit::objects;
-use reeve_domain::audit::store::{Break, MemberHead, Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, Break, MemberHead, UsedStore, layout, regional};
 use reeve_domain::monitoring::alert::{Kind, RaisedAlert};
 use reeve_domain::monitoring::alert_rules::AlertEvaluation;
 use reeve_domain::values::Name;
@@ -186,7 +186,7 @@ pub(crate) async fn record_lost_checkpoint(node: &NodeContext) -> Result<(), Str
         return Ok(());
     };
     let member = Name::parse(CHECKPOINTS).map_err(|error| error.to_string())?;
-    super::propose(node, Order::Break { member, detail }).await
+    super::propose(node, AuditStoreCommand::Break { member, detail }).await
 }
 
 /// Describes the loss of a checkpoint, if a loss was detected within the last hour.

@@ -11,7 +11,7 @@ use prost::Message;
 use reeve_audit::copy::Copier;
 use reeve_domain::audit;
 use reeve_domain::audit::checkpoint::Lock;
-use reeve_domain::audit::store::{Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
@@ -54,7 +54,7 @@ pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     let chosen = audit::store::choose(state, &node.audit_log.settings.store)?;
     let (store, used) = (open_to_write(node, state, chosen).await?, UsedStore::of(chosen));
     if state.audit_store.used.last() != Some(&used) {
-        super::propose(node, Order::Use(used)).await?;
+        super::propose(node, AuditStoreCommand::Use(used)).await?;
     }
     Ok(store)
 }
@@ -69,7 +69,7 @@ pub(super) async fn of_region(node: &NodeContext, region: &Name) -> Result<Audit
     };
     let store = open_to_write(node, state, own).await?;
     if regional::is_new_use(state, own) {
-        super::propose(node, Order::UseRegional(UsedStore::of(own))).await?;
+        super::propose(node, AuditStoreCommand::UseRegional(UsedStore::of(own))).await?;
     }
     Ok(store)
 }

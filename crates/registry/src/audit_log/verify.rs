@@ -9,7 +9,7 @@ use reeve_audit::verify::{self, Report, Trust};
 use reeve_domain::State;
 use reeve_domain::audit::checkpoint::Lock;
 use reeve_domain::audit::store::verification::{Attempt, Problems};
-use reeve_domain::audit::store::{Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_storage::store::StoreError;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,7 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
     let attempt = attempt.ok_or("this node is no longer the leader")?;
     let problems = attempt.problems.as_ref().map_or(0, |problems| problems.count);
     info!(problems, error = attempt.error, "the audit stores were read");
-    super::propose(node, Order::Verified(attempt)).await
+    super::propose(node, AuditStoreCommand::Verified(attempt)).await
 }
 
 async fn attempt(node: &NodeContext, state: &State) -> Attempt {

@@ -55,12 +55,12 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     };
     // Evaluate again. Before leadership was confirmed, the `State` may have lacked commands that earlier leaders
     // committed.
-    let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
+    let Some(command) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
-    let raised = order.raised.iter().map(RaisedAlert::id);
-    let changed: Vec<AlertId> = raised.chain(order.resolved.iter().cloned()).collect();
-    match policy::propose(node, permit, Command::ReportAlerts(order), TIMEOUT).await {
+    let raised = command.raised.iter().map(RaisedAlert::id);
+    let changed: Vec<AlertId> = raised.chain(command.resolved.iter().cloned()).collect();
+    match policy::propose(node, permit, Command::ReportAlerts(command), TIMEOUT).await {
         Ok(committed) => match committed.outcome {
             Ok(_) => log(&node.consensus.published().state, &changed),
             Err(refusal) => warn!(%refusal, "alert changes were not committed; they will be evaluated again"),

@@ -31,16 +31,16 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             let (state, now) = (&published.state, controllers::now(&published.state));
             let operation = || OperationId::from_random(rand::random());
             let expired = copy::due(state, now).take(COPIES_PER_ROUND).map(|tenant| {
-                let order = ExpireCopy { tenant: tenant.clone(), operation: operation() };
-                (tenant.clone(), backup::Command::ExpireCopy(order))
+                let command = ExpireCopy { tenant: tenant.clone(), operation: operation() };
+                (tenant.clone(), backup::Command::ExpireCopy(command))
             });
             let scheduled = schedule::plan(state, &agents, now).into_iter();
             let scheduled = scheduled.map(|due| (due.tenant.clone(), due.command(operation())));
             let by_time = drill::due(state, now).into_iter().map(|tenant| {
                 let micros = Some(now.0 as i64 * 1_000);
-                let order =
+                let command =
                     drill::Start { tenant: tenant.clone(), operation: operation(), micros, scheduled: true };
-                (tenant.clone(), backup::Command::DrillTime(order))
+                (tenant.clone(), backup::Command::DrillTime(command))
             });
             expired.chain(scheduled).chain(by_time).collect::<Vec<_>>()
         });

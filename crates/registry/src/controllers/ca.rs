@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use reeve_domain::Command;
-use reeve_domain::cluster::ca::Order;
+use reeve_domain::cluster::ca::CaCommand;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -35,8 +35,8 @@ async fn renew_if_due(node: &NodeContext) -> anyhow::Result<()> {
         return Ok(());
     }
     let permit = policy::for_controller(&node.consensus).await?;
-    let order = node.authority.renew_issuing(&published.state, None, false)?;
-    policy::propose(node, permit, Command::Ca(Order::Renew(order)), TIMEOUT).await?.outcome?;
+    let command = node.authority.renew_issuing(&published.state, None, false)?;
+    policy::propose(node, permit, Command::Ca(CaCommand::Renew(command)), TIMEOUT).await?.outcome?;
     info!("the issuing CA was renewed");
     Ok(())
 }

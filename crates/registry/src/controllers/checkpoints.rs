@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow};
 use parking_lot::Mutex;
 use reeve_audit::checkpoint::{Checkpoint, Signer};
 use reeve_audit::write::{self, Writer};
-use reeve_domain::audit::checkpoint::{self, KEY_AAD, Order, SigningKey, Written};
+use reeve_domain::audit::checkpoint::{self, CheckpointCommand, KEY_AAD, SigningKey, Written};
 use reeve_domain::audit::store::verification;
 use reeve_domain::backoff::Backoff;
 use reeve_domain::values::Name;
@@ -102,7 +102,7 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
                 // its archive.
                 if pause > RETRY_MIN && node.consensus.published().state.checkpoints.failure.is_none() {
                     // If this proposal fails, it is made again after the next failed attempt.
-                    let _ = propose(node, Order::Fail { error }).await;
+                    let _ = propose(node, CheckpointCommand::Fail { error }).await;
                 }
             }
         }
@@ -137,7 +137,7 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
         lock: opened.lock().await?,
     };
     info!(number = written.number, lock = written.lock.as_str(), "an audit checkpoint was written");
-    propose(node, Order::Record(written)).await?;
+    propose(node, CheckpointCommand::Record(written)).await?;
     Ok(signed.checkpoint)
 }
 
@@ -147,7 +147,7 @@ async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
         let seed = node.authority.new_key_sealed(KEY_AAD)?;
         let signer = Signer::from_seed(&node.authority.open(&seed, KEY_AAD)?);
         let public = signer.map_err(|why| anyhow!(why))?.public().0;
-        propose(node, Order::CreateKey(SigningKey { public, seed })).await?;
+        propose(node, CheckpointCommand::CreateKey(SigningKey { public, seed })).await?;
     }
     let key = node.consensus.published().state.checkpoints.key.clone();
     let seed = key.context("the signing key is not recorded yet")?.seed;
@@ -202,8 +202,8 @@ async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> 
     removed.map_err(|error| error.to_string())
 }
 
-async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
+async fn propose(node: &NodeContext, command: CheckpointCommand) -> anyhow::Result<()> {
     let permit = policy::for_controller(&node.consensus).await?;
-    policy::propose(node, permit, Command::Checkpoint(order), TIMEOUT).await?.outcome?;
+    policy::propose(node, permit, Command::Checkpoint(command), TIMEOUT).await?.outcome?;
     Ok(())
 }

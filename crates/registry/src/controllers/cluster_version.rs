@@ -30,7 +30,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
 /// same reason is not logged in every round.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     let published = node.consensus.published();
-    let order = match plan(&published.state, &node.consensus.versions_lately()) {
+    let command = match plan(&published.state, &node.consensus.versions_lately()) {
         VersionDecision::Current => return,
         VersionDecision::Wait(reason) if waits.as_ref() == Some(&reason) => return,
         VersionDecision::Wait(reason) => {
@@ -38,14 +38,14 @@ async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
             *waits = Some(reason);
             return;
         }
-        VersionDecision::Raise(order) => order,
+        VersionDecision::Raise(command) => command,
     };
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; the cluster version is not raised"),
     };
-    info!(to = order.to, from = published.state.cluster.version, "raising the cluster version");
-    match policy::propose(node, permit, Command::RaiseVersion(order), TIMEOUT).await {
+    info!(to = command.to, from = published.state.cluster.version, "raising the cluster version");
+    match policy::propose(node, permit, Command::RaiseVersion(command), TIMEOUT).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {
                 warn!(%refusal, "the cluster version was not raised; it will be evaluated again");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use reeve_domain::Command;
-use reeve_domain::stream::cdc::Order;
+use reeve_domain::stream::cdc::CdcCommand;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -35,7 +35,7 @@ async fn round(node: &NodeContext) -> Result<()> {
     if let Some((stream, _)) = ended.iter().find(|(_, ended)| ended.has_expired(now)) {
         warn!(%stream, "the sink of an ended change stream did not get its last event");
         let permit = policy::for_controller(&node.consensus).await?;
-        let command = Command::Cdc(Order::Expire);
+        let command = Command::Cdc(CdcCommand::Expire);
         policy::propose(node, permit, command, PROPOSE_TIMEOUT).await?.outcome?;
     }
     Ok(())

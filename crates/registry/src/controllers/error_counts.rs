@@ -7,7 +7,7 @@ use reeve_convert::errors::count_from_wire;
 use reeve_convert::traffic::interval_from_wire;
 use reeve_convert::{history, time};
 use reeve_domain::group::Member;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::rollout::{self, Advance, Comparison, Rollout, Status, Watched};
 use reeve_domain::tenant::errors::{self, TenantErrors};
 use reeve_domain::tenant::traffic;
@@ -142,7 +142,8 @@ async fn check(node: &NodeContext, state: &State, rollout: &Rollout) -> Result<(
         return Ok(());
     };
     let permit = policy::for_controller(&node.consensus).await.map_err(|error| error.to_string())?;
-    let command = Command::Migration(Order::AdvanceRollout(Advance { rollout: rollout.id.clone(), next }));
+    let command =
+        Command::Migration(MigrationCommand::AdvanceRollout(Advance { rollout: rollout.id.clone(), next }));
     let committed = policy::propose(node, permit, command, PROPOSE_TIMEOUT).await;
     let outcome = committed.map_err(|error| error.to_string())?.outcome;
     outcome.map(drop).map_err(|refusal| refusal.to_string())

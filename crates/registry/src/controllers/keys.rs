@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use reeve_domain::cluster::keys::{self, Kind, Order, Purpose, rewrap};
+use reeve_domain::cluster::keys::{self, KeysCommand, Kind, Purpose, rewrap};
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::{Edit, KeyProvider};
 use tokio_util::sync::CancellationToken;
@@ -60,7 +60,7 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
     if let Some(pending) = &state.keys.pending {
         if keys::nodes_behind(state).next().is_none() {
             let generation = pending.generation;
-            return propose(node, Order::Activate { generation }, "").await;
+            return propose(node, KeysCommand::Activate { generation }, "").await;
         }
     } else if keys::next_rotation(state).is_some_and(|due| due <= super::now(state))
         && is_over(progress.next_attempt)
@@ -87,10 +87,10 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
     if !has_old_keys || !is_over(progress.next_pass) || own.ring().as_ref() != Some(ring) {
         return Ok(());
     }
-    let order = rewrap::plan(state, &own.kid(), progress.after.as_ref(), |sealed| own.reseal(sealed).ok());
-    let after = order.tenants.last().cloned();
-    if !order.secrets.is_empty() {
-        propose(node, Order::Rewrap(order), "").await?;
+    let command = rewrap::plan(state, &own.kid(), progress.after.as_ref(), |sealed| own.reseal(sealed).ok());
+    let after = command.tenants.last().cloned();
+    if !command.secrets.is_empty() {
+        propose(node, KeysCommand::Rewrap(command), "").await?;
         progress.has_changed = true;
         crate::keys::failpoint::at("keys rewrapped");
     }
@@ -110,13 +110,13 @@ async fn stage(node: &NodeContext, state: &State, edit: Edit, reason: &str) -> a
     let ring = loops::joined(tokio::task::spawn_blocking(move || own.next(generation, now, edit)).await)
         .context("the node is stopping")??;
     info!(generation, reason, "staging a new key ring");
-    let order = Order::Stage { purpose: Purpose::Rotate, ring: Arc::new(ring) };
-    propose(node, order, reason).await
+    let command = KeysCommand::Stage { purpose: Purpose::Rotate, ring: Arc::new(ring) };
+    propose(node, command, reason).await
 }
 
-async fn propose(node: &NodeContext, order: Order, reason: &str) -> anyhow::Result<()> {
+async fn propose(node: &NodeContext, command: KeysCommand, reason: &str) -> anyhow::Result<()> {
     let permit = policy::for_controller(&node.consensus).await?;
-    let intent = Intent::new(Command::Keys(order)).because(reason.to_owned());
+    let intent = Intent::new(Command::Keys(command)).because(reason.to_owned());
     policy::propose(node, permit, intent, TIMEOUT).await?.outcome?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_domain::ids::MaintenanceId;
 use reeve_domain::tenant::maintenance::check::{self, Verdict};
-use reeve_domain::tenant::maintenance::{self, Begin, EndCheck, Order, plan};
+use reeve_domain::tenant::maintenance::{self, Begin, EndCheck, MaintenanceCommand, plan};
 use reeve_domain::{Command, OperationId, Stamp, State, TenantId};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -29,14 +29,14 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             requested.clear();
             continue;
         }
-        let orders: Vec<Order> = {
+        let orders: Vec<MaintenanceCommand> = {
             let published = node.consensus.published();
             let ended = follow_checks(&node, &published.state, &mut requested);
             let due = plan::due(&published.state).into_iter().map(|(id, tenant)| {
                 let operation = OperationId::from_random(rand::random());
-                Order::Begin(Begin { id, tenant, operation })
+                MaintenanceCommand::Begin(Begin { id, tenant, operation })
             });
-            ended.into_iter().map(Order::EndCheck).chain(due).collect()
+            ended.into_iter().map(MaintenanceCommand::EndCheck).chain(due).collect()
         };
         for order in orders {
             if let Err(error) = propose(&node, order).await {
@@ -89,10 +89,10 @@ fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -
     ended
 }
 
-async fn propose(node: &NodeContext, order: Order) -> Result<(), String> {
+async fn propose(node: &NodeContext, command: MaintenanceCommand) -> Result<(), String> {
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| error.to_string())?;
-    let committed = policy::propose(node, permit, Command::Maintenance(order), PROPOSE_TIMEOUT).await;
+    let committed = policy::propose(node, permit, Command::Maintenance(command), PROPOSE_TIMEOUT).await;
     let outcome = committed.map_err(|error| error.to_string())?.outcome;
     outcome.map(drop).map_err(|refusal| refusal.to_string())
 }

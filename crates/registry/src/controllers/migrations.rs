@@ -6,7 +6,7 @@ use futures::future::join_all;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::schema::migration::plan::Decision;
 use reeve_domain::schema::migration::rollout::{self, Advance, Move, Status};
-use reeve_domain::schema::migration::{self, Order, drift};
+use reeve_domain::schema::migration::{self, MigrationCommand, drift};
 use reeve_domain::{Command, OperationId, State};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -81,7 +81,7 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
         }
     };
     let propose =
-        |order| policy::propose(context, permit.clone(), Command::Migration(order), PROPOSE_TIMEOUT);
+        |command| policy::propose(context, permit.clone(), Command::Migration(command), PROPOSE_TIMEOUT);
     let mut round = Round::Advanced;
     for committed in join_all(orders.into_iter().map(propose)).await {
         let outcome = committed.map_err(|error| error.to_string());
@@ -98,7 +98,7 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
     }
 }
 
-fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Order> {
+fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<MigrationCommand> {
     let now = controllers::now(state);
     let new_id = || OperationId::from_random(rand::random());
     let mut orders = Vec::new();
@@ -111,13 +111,15 @@ fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Ord
             Decision::EndWave => vec![Move::EndWave],
             Decision::Wait(_) => Vec::new(),
         };
-        let advance = |next| Order::AdvanceRollout(Advance { rollout: running.id.clone(), next });
+        let advance = |next| MigrationCommand::AdvanceRollout(Advance { rollout: running.id.clone(), next });
         orders.extend(moves.into_iter().map(advance));
     }
-    let check = |tenant| Order::StartDriftCheck(drift::Start { tenant, operation: new_id() });
+    let check = |tenant| MigrationCommand::StartDriftCheck(drift::Start { tenant, operation: new_id() });
     orders.extend(migration::plan::drift_checks(state, liveness, now).into_iter().map(check));
     let overdue = with_schedule.then(|| migration::plan::overdue_drift_checks(state, now));
     let overdue = overdue.filter(|tenants| !tenants.is_empty());
-    orders.extend(overdue.map(|tenants| Order::RequestDriftChecks(drift::Request::Scheduled(tenants))));
+    orders.extend(
+        overdue.map(|tenants| MigrationCommand::RequestDriftChecks(drift::Request::Scheduled(tenants))),
+    );
     orders
 }

@@ -105,13 +105,13 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
     }
 }
 
-/// Checks whether `order` would give up WAL that the former primary has lost, for example because its machine was
-/// reverted to a snapshot. If so, returns the finding to commit instead of `order`.
-fn reverted_candidate(context: &NodeContext, order: &Advance) -> Option<reverted::Order> {
+/// Checks whether `command` would give up WAL that the former primary has lost, for example because its machine was
+/// reverted to a snapshot. If so, returns the finding to commit instead of `command`.
+fn reverted_candidate(context: &NodeContext, command: &Advance) -> Option<reverted::RevertedCommand> {
     let state = &context.consensus.published().state;
-    let group = state.groups.get(&order.group).filter(|group| group.modified == order.planned_at)?;
+    let group = state.groups.get(&command.group).filter(|group| group.modified == command.planned_at)?;
     let (mark, view) = (context.replication.mark(&group.name), context.replication.view(group)?);
-    reverted::found_in_election(state, group, mark.as_ref(), &view.seen, &order.transition)
+    reverted::found_in_election(state, group, mark.as_ref(), &view.seen, &command.transition)
 }
 
 fn count_promotion(context: &NodeContext, group: &Name) {

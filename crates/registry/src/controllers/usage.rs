@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use reeve_domain::group::Group;
 use reeve_domain::group::usage::average::Averages;
-use reeve_domain::group::usage::{Order, Report, Reports, shortage};
+use reeve_domain::group::usage::{Report, Reports, UsageCommand, shortage};
 use reeve_domain::monitoring::errors::FailingReports;
 use reeve_domain::relocation::rebalance::Measurements;
 use reeve_domain::values::Name;
@@ -155,7 +155,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
 async fn propose(node: &NodeContext, change: shortage::Report) -> Result<(), String> {
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| error.to_string())?;
-    let command = Command::Usage(Order::ReportShortage(change));
+    let command = Command::Usage(UsageCommand::ReportShortage(change));
     let committed = policy::propose(node, permit, command, PROPOSE_TIMEOUT).await;
     let outcome = committed.map_err(|error| error.to_string())?.outcome;
     outcome.map(drop).map_err(|refusal| refusal.to_string())

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use reeve_domain::Command;
 use reeve_domain::access::role::Action;
-use reeve_domain::cluster::keys::{Keys, NodeReport, Order, Ring};
+use reeve_domain::cluster::keys::{Keys, KeysCommand, NodeReport, Ring};
 use reeve_domain::machine::frozen_text::STILL_NEEDED;
 use reeve_storage::files;
 use tokio_util::sync::CancellationToken;
@@ -79,16 +79,16 @@ async fn report(node: &NodeContext, report: &NodeReport) -> anyhow::Result<()> {
     if published.state.keys.nodes.get(&node.node_id) == Some(report) {
         return Ok(());
     }
-    let order = Order::ReportNode { node: node.node_id, report: report.clone() };
-    propose(node, order).await
+    let command = KeysCommand::ReportNode { node: node.node_id, report: report.clone() };
+    propose(node, command).await
 }
 
 /// Proposes this node's report about itself.
-pub(super) async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
+pub(super) async fn propose(node: &NodeContext, command: KeysCommand) -> anyhow::Result<()> {
     let published = node.consensus.published();
     let caller = Caller::new(Some(node.signer.spiffe()), None, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let permit = policy::decide(&published.state, &caller, Action::KnowSelf, None)?;
-    policy::propose(node, permit, Command::Keys(order), TIMEOUT).await?.outcome?;
+    policy::propose(node, permit, Command::Keys(command), TIMEOUT).await?.outcome?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use reeve_domain::State;
-use reeve_domain::cluster::keys::{self, Order, Provider, Ring};
+use reeve_domain::cluster::keys::{self, KeysCommand, Provider, Ring};
 use reeve_storage::store::error_chain;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -83,7 +83,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         if is_news {
             (reported_at, due) = (Instant::now(), Instant::now() + WHILE_FAILING);
             if let Err(error) =
-                follow::propose(node, Order::ReportProvider { node: node.node_id, error }).await
+                follow::propose(node, KeysCommand::ReportProvider { node: node.node_id, error }).await
             {
                 debug!(error = format!("{error:#}"), "the result of the key provider check was not reported");
             }

@@ -36,8 +36,8 @@ fn raised(serial: usize) -> RaisedAlert {
 }
 
 fn report(state: &mut State, raised: Vec<RaisedAlert>, resolved: Vec<reeve_domain::ids::AlertId>) {
-    let order = ReportAlerts { raised, resolved };
-    alert::report(state, Stamp(1_790_000_000_000), order).unwrap();
+    let command = ReportAlerts { raised, resolved };
+    alert::report(state, Stamp(1_790_000_000_000), command).unwrap();
     state.revision = state.revision.next();
 }
 

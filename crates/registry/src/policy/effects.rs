@@ -179,12 +179,12 @@ impl Effects {
 
     /// Adds the new tenant as a resource, once for each of its allowed regions. The tenant may be placed in any of
     /// these regions.
-    fn create(&mut self, order: &Create) {
-        for region in &order.regions {
+    fn create(&mut self, command: &Create) {
+        for region in &command.regions {
             let new = Resource {
-                slug: order.slug.to_string(),
+                slug: command.slug.to_string(),
                 region: region.to_string(),
-                labels: order.labels.clone(),
+                labels: command.labels.clone(),
             };
             if self.action != "tenant.create" {
                 self.others.push((self.action, new.clone()));
@@ -193,11 +193,11 @@ impl Effects {
         }
     }
 
-    fn update(&mut self, state: &State, order: &Update) {
-        let Some(labels) = &order.labels else {
+    fn update(&mut self, state: &State, command: &Update) {
+        let Some(labels) = &command.labels else {
             return;
         };
-        let before = Resource::of_id(state, &order.tenant);
+        let before = Resource::of_id(state, &command.tenant);
         if *labels != before.labels {
             let after = Resource { labels: labels.clone(), ..before.clone() };
             self.implied.push("tenant.set_labels");
@@ -279,29 +279,29 @@ impl Effects {
         self.shows_tenants = true;
     }
 
-    fn add_store(&mut self, state: &State, order: &backup::store::Add) {
+    fn add_store(&mut self, state: &State, command: &backup::store::Add) {
         // Replacing a region's store also counts as shortening the point-in-time recovery window, because the new
         // store may not work.
-        let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
-        let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
-        if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
+        let takes_over = command.copy_of.is_none() && !state.backup_stores.contains_key(&command.name);
+        let replaced = backup::store::current(state, &command.region).filter(|_| takes_over);
+        if let Some(store) = backup::store::shortened_by(state, command).or(replaced) {
             let tenants = Vec::from_iter(stored_with(state, &store.name));
             self.hand_over(state, SHORTEN_WINDOW, &tenants);
             self.on_fleet(SHORTEN_WINDOW);
         }
     }
 
-    fn evacuate(&mut self, state: &State, order: &evacuation::Start) {
-        let (action, to) = match &order.plan {
+    fn evacuate(&mut self, state: &State, command: &evacuation::Start) {
+        let (action, to) = match &command.plan {
             Plan::Drain { to } => ("tenant.move", to.as_ref()),
             Plan::Upgrade(upgrade) => ("tenant.move", Some(&upgrade.to)),
             Plan::Recover(recovery) => ("tenant.recover", Some(&recovery.to)),
         };
-        self.group(state, &order.group);
+        self.group(state, &command.group);
         // A recovery may restore the whole server even if it names only some tenants, so it is checked for all of the
         // group's tenants.
-        if !order.tenants.is_empty() && !matches!(order.plan, Plan::Recover(_)) {
-            self.tenants = order.tenants.clone();
+        if !command.tenants.is_empty() && !matches!(command.plan, Plan::Recover(_)) {
+            self.tenants = command.tenants.clone();
         }
         self.implied.push(action);
         self.shows_tenants = true;
@@ -320,17 +320,17 @@ impl Effects {
         }
     }
 
-    fn manage_rollout(&mut self, state: &State, order: &rollout::Manage) {
+    fn manage_rollout(&mut self, state: &State, command: &rollout::Manage) {
         self.shows_tenants = true;
-        let Ok(found) = rollout::find(state, &order.rollout) else {
+        let Ok(found) = rollout::find(state, &command.rollout) else {
             return;
         };
         self.tenants = rollout_tenants(state, found);
-        if order.action.migrates() {
+        if command.action.migrates() {
             self.channel = Some(found.channel.clone());
-            match order.action == rollout::Action::Rollback || found.is_rolling_back {
+            match command.action == rollout::Action::Rollback || found.is_rolling_back {
                 true => self.implied.push(MIGRATE_BACK),
-                false => self.migrate_forward(state, found.to, order.accept_data_loss),
+                false => self.migrate_forward(state, found.to, command.accept_data_loss),
             }
         }
     }
@@ -360,9 +360,9 @@ impl Effects {
 
     /// Adds the selected tenants, and also the tenants of the channel's open rollout. `rollout exec` may resume the
     /// open rollout instead of starting a new one.
-    fn start_rollout(&mut self, state: &State, order: &rollout::Start) {
-        let mut tenants: BTreeSet<TenantId> = selected(state, &order.channel, &order.selection).collect();
-        let open = rollout::open(state, &order.channel);
+    fn start_rollout(&mut self, state: &State, command: &rollout::Start) {
+        let mut tenants: BTreeSet<TenantId> = selected(state, &command.channel, &command.selection).collect();
+        let open = rollout::open(state, &command.channel);
         tenants.extend(open.into_iter().flat_map(|open| rollout_tenants(state, open)));
         self.tenants = tenants.into_iter().collect();
         self.shows_tenants = true;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use reeve_domain::access::policy::{Order, Resource, approval};
+use reeve_domain::access::policy::{PolicyCommand, Resource, approval};
 use reeve_domain::access::role::Action;
 use reeve_domain::access::{database_login, identity};
 use reeve_domain::cluster::version;
@@ -95,7 +95,7 @@ impl Need {
         let actions = std::iter::once(&self.action).chain(&self.destructive);
         let parts: Vec<String> = actions.map(|action| in_words(action, target)).collect();
         let mut words = parts.join(", and so to ");
-        if let Command::Login(database_login::Order::Create(order)) = command {
+        if let Command::Login(database_login::LoginCommand::Create(order)) = command {
             words += &match order.duration_ms.div_ceil(60_000) {
                 minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
                 minutes => format!(" for {minutes} min"),
@@ -113,13 +113,13 @@ impl Need {
         }
         // Name the CDC stream's sink in the summary. The request's fields contain the sink too, but they are
         // truncated for the approver, and long masking rules could push the sink out of view.
-        if let Command::Cdc(cdc::Order::Create(spec)) = command {
+        if let Command::Cdc(cdc::CdcCommand::Create(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }
-        if let Command::Cdc(cdc::Order::Edit(order)) = command {
+        if let Command::Cdc(cdc::CdcCommand::Edit(order)) = command {
             words += &format!(" ({} then sends {})", order.spec.id, order.spec.summary());
         }
-        if let Command::Maintenance(maintenance::Order::Start(order)) = command {
+        if let Command::Maintenance(maintenance::MaintenanceCommand::Start(order)) = command {
             words += &match order.job.full {
                 true => format!(" ({}, which blocks the application)", order.job.summary()),
                 false => format!(" ({})", order.job.summary()),
@@ -312,7 +312,7 @@ fn evaluate(
         // `rollout exec` builds a template twice. A template holds no tenant's data, and can be built only until its
         // version is added. An older leader would insist on consuming the approval.
         need.keeps_approval = state.cluster.version >= version::RELEASE_0_5
-            && matches!(command, Command::Migration(migration::Order::BuildTemplate(_)));
+            && matches!(command, Command::Migration(migration::MigrationCommand::BuildTemplate(_)));
         need.requester_since = match state.identities.tokens.contains_key(&principal.id) {
             true => Some(principal.created),
             false => principal.reenrolled_at,
@@ -328,7 +328,7 @@ fn evaluate(
                     return Ok(None);
                 }
             }
-            Command::Migration(migration::Order::TryPush(order)) => {
+            Command::Migration(migration::MigrationCommand::TryPush(order)) => {
                 let push = Command::PushSchema(order.push.clone());
                 if let Some(need) = evaluate(state, caller, rpc, &push, tenant)? {
                     return Ok(Some(Need { is_for_trial: true, keeps_approval: true, ..need }));
@@ -339,7 +339,7 @@ fn evaluate(
     }
     match tally.need {
         // Approving or rejecting a request never needs an approval itself.
-        _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
+        _ if matches!(command, Command::Policy(PolicyCommand::Decide(_))) => Ok(None),
         Some(need) if need.resources.len() > RESOURCES_MAX => Err(Denied::Policy {
             message: format!(
                 "policy {} requires approval, but one request can cover at most {RESOURCES_MAX} kinds of tenant; \

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_domain::Command;
-use reeve_domain::access::policy::{Order, RefusedCall};
+use reeve_domain::access::policy::{PolicyCommand, RefusedCall};
 use reeve_domain::access::role::Action;
 use reeve_pki::network;
 
@@ -110,7 +110,7 @@ async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String
     let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
     drop(published);
     if let Some(permit) = permit {
-        let command = Command::Policy(Order::RecordRefusal(RefusedCall {
+        let command = Command::Policy(PolicyCommand::RecordRefusal(RefusedCall {
             caller: kind.caller.clone(),
             action: kind.action.to_owned(),
             why: why.clone(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use reeve_domain::stream::webhook::delivery::{Delivery, Outcome, Progress};
-use reeve_domain::stream::webhook::{Order, Report, Spec, Webhook};
+use reeve_domain::stream::webhook::{Report, Spec, Webhook, WebhookCommand};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, State};
 use tokio::task::JoinSet;
@@ -179,7 +179,7 @@ impl Worker {
 }
 
 async fn commit(node: &NodeContext, report: Report) {
-    let command = Command::Webhook(Order::Report(report));
+    let command = Command::Webhook(WebhookCommand::Report(report));
     let committed = match policy::for_controller(&node.consensus).await {
         Ok(permit) => policy::propose(node, permit, command, PROPOSAL_TIMEOUT).await,
         Err(error) => Err(error),

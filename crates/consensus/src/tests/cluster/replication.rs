@@ -171,8 +171,8 @@ async fn a_removal_permit_waits_until_the_previous_removal_has_finished() {
     let node = &cluster.nodes[&leader].consensus;
     let gone = [1, 2].into_iter().find(|id| *id != leader).unwrap();
     let permit = node.removal_permit(soon()).await.unwrap();
-    let order = Command::RemoveNode { node: reeve_domain::NodeId(gone) };
-    let struck = node.propose_with_permit(&permit, entry(Actor::Controller, None, order), soon());
+    let command = Command::RemoveNode { node: reeve_domain::NodeId(gone) };
+    let struck = node.propose_with_permit(&permit, entry(Actor::Controller, None, command), soon());
     struck.await.unwrap().outcome.unwrap();
     drop(permit);
     let _permit = node.removal_permit(soon()).await.unwrap();
@@ -189,8 +189,8 @@ async fn a_removal_permit_is_invalid_after_a_leader_change() {
     let permit = node.removal_permit(soon()).await.unwrap();
     node.transfer_leader(node.transfer_target().unwrap()).await.unwrap();
     cluster.wait_until(first, |node| !node.is_leader()).await;
-    let order = Command::RemoveNode { node: reeve_domain::NodeId(first) };
-    let refused = node.propose_with_permit(&permit, entry(Actor::Controller, None, order), soon());
+    let command = Command::RemoveNode { node: reeve_domain::NodeId(first) };
+    let refused = node.propose_with_permit(&permit, entry(Actor::Controller, None, command), soon());
     assert_eq!(refused.await, Err(Unavailable::NoLeader));
     assert_eq!(
         node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500)).await.err(),

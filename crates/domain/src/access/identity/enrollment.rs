@@ -125,12 +125,12 @@ pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) ->
     is_same.then_some(()).ok_or_else(|| Refusal::field("tenants", why()))
 }
 
-pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
-    if let Some(known) = state.identities.enrollment_tokens.get(&order.id) {
+pub(super) fn create(state: &mut State, at: Stamp, actor: &str, command: Create) -> Result<Change, Refusal> {
+    if let Some(known) = state.identities.enrollment_tokens.get(&command.id) {
         // The same proposal can be committed twice when the leader changes.
-        return match known.secret_hash == order.secret_hash {
+        return match known.secret_hash == command.secret_hash {
             true => Ok(Change::none()),
-            false => Err(Refusal::AlreadyExists(format!("enrollment token {}", order.id))),
+            false => Err(Refusal::AlreadyExists(format!("enrollment token {}", command.id))),
         };
     }
     if state.identities.enrollment_tokens.len() >= TOKENS_MAX {
@@ -139,48 +139,48 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
             format!("{TOKENS_MAX} enrollment tokens exist; revoke unused ones"),
         ));
     }
-    let kind = match order.role {
+    let kind = match command.role {
         Role::Service => "svc",
-        Role::Operator if order.tenants.is_empty() => "person",
+        Role::Operator if command.tenants.is_empty() => "person",
         Role::Operator => return Err(Refusal::field("tenants", "is for services only")),
         _ => return Err(Refusal::field("role", "must be service or operator")),
     };
-    order.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))?;
-    let principal = format!("spiffe://{}/{kind}/{}", state.cluster.name, order.name);
-    let scope = match order.tenants.is_empty() {
+    command.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))?;
+    let principal = format!("spiffe://{}/{kind}/{}", state.cluster.name, command.name);
+    let scope = match command.tenants.is_empty() {
         true => Scope::Fleet,
-        false => Scope::Tenants(order.tenants),
+        false => Scope::Tenants(command.tenants),
     };
     match state.principals.get(&principal) {
-        Some(known) if known.role != order.role => {
+        Some(known) if known.role != command.role => {
             return Err(Refusal::AlreadyExists(format!("{principal} as {}", known.role.as_str())));
         }
         Some(known) if !known.revoked => check_same_scope(state, &principal, &scope)?,
         _ => {
             owner::forget(state, &principal);
-            principal::admit(state, at, &principal, order.role, scope);
+            principal::admit(state, at, &principal, command.role, scope);
         }
     }
     owner::add_inviter(state, &principal, actor.to_owned());
     let token = EnrollmentToken {
         principal,
-        secret_hash: order.secret_hash,
-        oidc: order.oidc,
-        roots: order.roots,
+        secret_hash: command.secret_hash,
+        oidc: command.oidc,
+        roots: command.roots,
         creator: actor.to_owned(),
         created: at,
         last_used: None,
     };
     let change = change_of(&token);
-    state.identities.enrollment_tokens.insert(order.id, token);
+    state.identities.enrollment_tokens.insert(command.id, token);
     Ok(change)
 }
 
-pub(super) fn enroll(state: &mut State, at: Stamp, order: &Enroll) -> Result<Change, Refusal> {
-    let token = state.identities.enrollment_tokens.get_mut(&order.id).ok_or(Refusal::TokenInvalid)?;
+pub(super) fn enroll(state: &mut State, at: Stamp, command: &Enroll) -> Result<Change, Refusal> {
+    let token = state.identities.enrollment_tokens.get_mut(&command.id).ok_or(Refusal::TokenInvalid)?;
     let is_met =
-        |rule: &OidcRule| order.subject.as_ref().is_some_and(|subject| rule.subjects.contains(subject));
-    if token.secret_hash != order.secret_hash || !token.oidc.as_ref().is_none_or(is_met) {
+        |rule: &OidcRule| command.subject.as_ref().is_some_and(|subject| rule.subjects.contains(subject));
+    if token.secret_hash != command.secret_hash || !token.oidc.as_ref().is_none_or(is_met) {
         return Err(Refusal::TokenInvalid);
     }
     token.last_used = Some(at);

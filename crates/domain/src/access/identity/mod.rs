@@ -108,21 +108,21 @@ impl Command {
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
         let change = match self {
-            Command::CreateToken(order) => token::create(state, at, actor, order)?,
-            Command::CreateLink(order) => session::create_link(state, at, actor, &order)?,
-            Command::RedeemLink(order) => session::redeem_link(state, at, &order)?,
-            Command::SignIn(order) => sso::sign_in(state, at, order)?,
+            Command::CreateToken(command) => token::create(state, at, actor, command)?,
+            Command::CreateLink(command) => session::create_link(state, at, actor, &command)?,
+            Command::RedeemLink(command) => session::redeem_link(state, at, &command)?,
+            Command::SignIn(command) => sso::sign_in(state, at, command)?,
             Command::Touch(id) => session::touch(state, at, actor, &id),
             Command::SignOut(id) => session::sign_out(state, actor, id.as_ref()),
             Command::EndSession(id) => session::end(state, &id),
             Command::Reinstate(principal) => sso::reinstate(state, at, &principal)?,
-            Command::CreateEnrollmentToken(order) => enrollment::create(state, at, actor, *order)?,
-            Command::Enroll(order) => enrollment::enroll(state, at, &order)?,
+            Command::CreateEnrollmentToken(command) => enrollment::create(state, at, actor, *command)?,
+            Command::Enroll(command) => enrollment::enroll(state, at, &command)?,
             Command::RevokeEnrollmentToken(id) => enrollment::revoke(state, &id)?,
-            Command::UpdateProfile(order) => profile::update(state, actor, order)?,
-            Command::Withdraw(order) => order.apply(state, at),
-            Command::Refresh(order) => order.apply(state, at),
-            Command::Revoke(order) => order.apply(state, actor)?,
+            Command::UpdateProfile(command) => profile::update(state, actor, command)?,
+            Command::Withdraw(command) => command.apply(state, at),
+            Command::Refresh(command) => command.apply(state, at),
+            Command::Revoke(command) => command.apply(state, actor)?,
         };
         Ok((change, Answer::Done))
     }
@@ -131,22 +131,22 @@ impl Command {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeAccess, KnowSelf};
         match self {
-            Command::CreateToken(order) => {
-                let effect = Effect::Credential(order.role, &order.tenants);
+            Command::CreateToken(command) => {
+                let effect = Effect::Credential(command.role, &command.tenants);
                 Description::new(RELEASE_0_2, "api_token.create", on_fleet(ChangeAccess), effect)
-                    .detail(move || order.summary())
+                    .detail(move || command.summary())
             }
-            Command::CreateLink(order) =>
+            Command::CreateLink(command) =>
                 Description::new(RELEASE_0_2, "session.link", on_fleet(KnowSelf), Effect::Plain)
-                    .detail(move || session::id_of(&order.secret_hash).to_string()),
+                    .detail(move || session::id_of(&command.secret_hash).to_string()),
             // The link is the caller's credential, and `session::redeem_link` verifies it.
-            Command::RedeemLink(order) =>
+            Command::RedeemLink(command) =>
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
-                    .detail(move || order.summary()),
+                    .detail(move || command.summary()),
             // The caller's credential is an ID token, which the node verified before it proposed this command.
-            Command::SignIn(order) =>
+            Command::SignIn(command) =>
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
-                    .detail(move || order.summary()),
+                    .detail(move || command.summary()),
             Command::Touch(_) =>
                 Description::new(RELEASE_0_2, "session.use", on_fleet(KnowSelf), Effect::Plain),
             Command::SignOut(id) =>
@@ -156,27 +156,27 @@ impl Command {
                 Description::new(RELEASE_0_2, "session.end", on_fleet(ChangeAccess), Effect::Plain),
             Command::Reinstate(_) =>
                 Description::new(RELEASE_0_2, "principal.reinstate", on_fleet(ChangeAccess), Effect::Plain),
-            Command::CreateEnrollmentToken(order) => {
-                let effect = Effect::Credential(order.role, &order.tenants);
+            Command::CreateEnrollmentToken(command) => {
+                let effect = Effect::Credential(command.role, &command.tenants);
                 Description::new(RELEASE_0_3, "enrollment_token.create", on_fleet(ChangeAccess), effect)
-                    .detail(move || order.summary())
+                    .detail(move || command.summary())
             }
-            Command::Enroll(order) =>
+            Command::Enroll(command) =>
                 Description::new(RELEASE_0_3, "enrollment_token.use", Requirement::Token, Effect::Plain)
-                    .detail(move || order.summary()),
+                    .detail(move || command.summary()),
             Command::RevokeEnrollmentToken(_) =>
                 Description::new(RELEASE_0_3, "enrollment_token.revoke", on_fleet(ChangeAccess), Effect::Plain),
-            Command::UpdateProfile(order) =>
+            Command::UpdateProfile(command) =>
                 Description::new(RELEASE_0_3, "principal.update", on_fleet(ChangeAccess), Effect::Plain)
-                    .detail(move || order.profile.to_string()),
-            Command::Withdraw(order) =>
+                    .detail(move || command.profile.to_string()),
+            Command::Withdraw(command) =>
                 Description::new(RELEASE_0_3, "session.withdraw", Requirement::Provider, Effect::Plain)
-                    .detail(move || order.summary()),
+                    .detail(move || command.summary()),
             Command::Refresh(_) =>
                 Description::new(RELEASE_0_3, "session.refresh", Requirement::Controller, Effect::Plain),
-            Command::Revoke(order) =>
+            Command::Revoke(command) =>
                 Description::new(RELEASE_0_5, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain)
-                    .detail(move || order.summary()),
+                    .detail(move || command.summary()),
         }
     }
 }

@@ -125,25 +125,25 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     Err(Refusal::Forbidden(why))
 }
 
-pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Change, Refusal> {
-    if !state.principals.contains_key(&order.principal) {
-        return Err(Refusal::PrincipalNotFound(order.principal));
+pub(super) fn update(state: &mut State, actor: &str, command: Update) -> Result<Change, Refusal> {
+    if !state.principals.contains_key(&command.principal) {
+        return Err(Refusal::PrincipalNotFound(command.principal));
     }
-    if !is_person(&order.principal) {
+    if !is_person(&command.principal) {
         return Err(Refusal::field("principal_id", "is not a person"));
     }
-    let is_noted = note_setter(state, actor, &order);
-    let change = store(state, &order.principal, order.profile);
+    let is_noted = note_setter(state, actor, &command);
+    let change = store(state, &command.principal, command.profile);
     Ok(match is_noted {
-        true => Change::principal(&order.principal),
+        true => Change::principal(&command.principal),
         false => change,
     })
 }
 
 /// Records that the actor entered or confirmed an address, and returns whether the record is new. If the actor is an
 /// API token, the token's creator is recorded instead.
-fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
-    let (id, email) = (&order.principal, &order.profile.email);
+fn note_setter(state: &mut State, actor: &str, command: &Update) -> bool {
+    let (id, email) = (&command.principal, &command.profile.email);
     if email.is_empty() {
         return false;
     }

@@ -135,14 +135,14 @@ pub(super) fn create_link(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: &CreateLink,
+    command: &CreateLink,
 ) -> Result<Change, Refusal> {
-    if !(1_000..=LINK_TTL_MS_MAX).contains(&order.ttl_ms) {
+    if !(1_000..=LINK_TTL_MS_MAX).contains(&command.ttl_ms) {
         return Err(Refusal::field("ttl", "must be between 1 second and 15 minutes"));
     }
     let ended = || Refusal::PrincipalRevoked(actor.to_owned());
     let principal_rev = state.principals.get(actor).ok_or_else(ended)?.rev;
-    let parent = match &order.parent {
+    let parent = match &command.parent {
         None if super::is_enrolled(state, actor) => None,
         // A browser session may not create a link, because it could then extend itself past its limits.
         id => {
@@ -152,13 +152,13 @@ pub(super) fn create_link(
             Some(parent.ok_or_else(ended)?)
         }
     };
-    let expires = at.plus_millis(order.ttl_ms);
+    let expires = at.plus_millis(command.ttl_ms);
     let link = Session {
         principal: actor.to_owned(),
         principal_rev,
         kind: Kind::Link,
-        secret_hash: order.secret_hash,
-        parent: order.parent.clone(),
+        secret_hash: command.secret_hash,
+        parent: command.parent.clone(),
         signed_in: parent.and_then(|parent| parent.signed_in),
         created: at,
         expires: parent.map_or(expires, |parent| parent.expires.min(expires)),
@@ -168,21 +168,21 @@ pub(super) fn create_link(
     Ok(start(state, at, link))
 }
 
-pub(super) fn redeem_link(state: &mut State, at: Stamp, order: &RedeemLink) -> Result<Change, Refusal> {
-    if exists(state, &order.secret_hash) {
+pub(super) fn redeem_link(state: &mut State, at: Stamp, command: &RedeemLink) -> Result<Change, Refusal> {
+    if exists(state, &command.secret_hash) {
         return Ok(Change::none());
     }
-    let link = find(state, Kind::Link, &order.link_hash, at).cloned();
+    let link = find(state, Kind::Link, &command.link_hash, at).cloned();
     let link = link.ok_or(Refusal::TokenInvalid)?;
-    state.identities.sessions.remove(&id_of(&order.link_hash));
+    state.identities.sessions.remove(&id_of(&command.link_hash));
     let parent = link.parent.as_ref().and_then(|id| state.identities.sessions.get(id));
-    let expires = at.plus_millis(order.limits.lifetime_ms);
+    let expires = at.plus_millis(command.limits.lifetime_ms);
     let session = Session {
         kind: Kind::Browser,
-        secret_hash: order.secret_hash,
+        secret_hash: command.secret_hash,
         created: at,
         expires: parent.map_or(expires, |parent| parent.expires.min(expires)),
-        idle_ms: order.limits.idle_ms,
+        idle_ms: command.limits.idle_ms,
         last_used: at,
         ..link
     };

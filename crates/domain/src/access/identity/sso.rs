@@ -94,15 +94,15 @@ pub fn known_principal<'a>(state: &'a State, subject: &Hash) -> Option<&'a Strin
     people.find(|(_, person)| person.subject == *subject).map(|(id, _)| id)
 }
 
-pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Change, Refusal> {
-    if session::exists(state, &order.secret_hash) {
+pub(super) fn sign_in(state: &mut State, at: Stamp, command: SignIn) -> Result<Change, Refusal> {
+    if session::exists(state, &command.secret_hash) {
         return Ok(Change::none());
     }
-    if !matches!(order.role, Role::Operator | Role::Auditor | Role::Admin) {
+    if !matches!(command.role, Role::Operator | Role::Auditor | Role::Admin) {
         return Err(Refusal::field("role", "must be operator, auditor or admin"));
     }
-    let id = order.principal;
-    let is_own = match known_principal(state, &order.person.subject) {
+    let id = command.principal;
+    let is_own = match known_principal(state, &command.person.subject) {
         Some(known) => *known == id,
         None => {
             id.starts_with(&format!("spiffe://{}/sso/", state.cluster.name))
@@ -116,32 +116,32 @@ pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Cha
     if known.is_some_and(|known| known.revoked) {
         return Err(Refusal::PrincipalRevoked(id));
     }
-    let has_same_role = known.is_some_and(|known| known.role == order.role);
-    if !has_same_role || state.identities.people.get(&id) != Some(&order.person) {
+    let has_same_role = known.is_some_and(|known| known.role == command.role);
+    if !has_same_role || state.identities.people.get(&id) != Some(&command.person) {
         // `admit` raises the principal's `rev`. That ends the person's earlier sessions, which were granted for the
         // old role and groups.
-        principal::admit(state, at, &id, order.role, Scope::Fleet);
-        state.identities.people.insert(id.clone(), order.person);
+        principal::admit(state, at, &id, command.role, Scope::Fleet);
+        state.identities.people.insert(id.clone(), command.person);
     }
     state.identities.refused.remove(&id);
-    if let Some(details) = order.details {
+    if let Some(details) = command.details {
         if !details.profile.email.is_empty() {
             state.identities.email_setters.remove(&id);
         }
         profile::store(state, &id, details.profile);
-        let session_id = session::id_of(&order.secret_hash);
+        let session_id = session::id_of(&command.secret_hash);
         state.identities.provider_sessions.insert(session_id, details.session);
     }
     let session = Session {
         principal_rev: state.principals.get(&id).map_or(0, |known| known.rev),
         principal: id,
-        kind: order.kind,
-        secret_hash: order.secret_hash,
+        kind: command.kind,
+        secret_hash: command.secret_hash,
         parent: None,
         signed_in: Some(at),
         created: at,
-        expires: at.plus_millis(order.limits.lifetime_ms),
-        idle_ms: order.limits.idle_ms,
+        expires: at.plus_millis(command.limits.lifetime_ms),
+        idle_ms: command.limits.idle_ms,
         last_used: at,
     };
     Ok(session::start(state, at, session))

@@ -66,16 +66,16 @@ pub fn active<'a>(state: &'a State, principal: &str, now: Stamp) -> Option<&'a A
     (now < token.expires && !state.principals.get(principal)?.revoked).then_some(token)
 }
 
-pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
-    check(state, &order)?;
-    let id = principal(state, &order.name);
+pub(super) fn create(state: &mut State, at: Stamp, actor: &str, command: Create) -> Result<Change, Refusal> {
+    check(state, &command)?;
+    let id = principal(state, &command.name);
     let known = state.identities.tokens.get(&id);
     // The same proposal can be committed twice when the leader changes.
-    if known.is_some_and(|known| known.secret_hash == order.secret_hash) {
+    if known.is_some_and(|known| known.secret_hash == command.secret_hash) {
         return Ok(Change::none());
     }
     if active(state, &id, at).is_some() {
-        return Err(Refusal::AlreadyExists(format!("API token {}", order.name)));
+        return Err(Refusal::AlreadyExists(format!("API token {}", command.name)));
     }
     for (old, token) in state.identities.tokens.clone() {
         if token.expires.plus_millis(KEPT_MS) <= at || old == id {
@@ -90,32 +90,32 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
         let why = format!("{TOKENS_MAX} API tokens are stored; use the name of a revoked or expired one");
         return Err(Refusal::field("name", why));
     }
-    let scope = match order.tenants.is_empty() {
+    let scope = match command.tenants.is_empty() {
         true => Scope::Fleet,
-        false => Scope::Tenants(order.tenants),
+        false => Scope::Tenants(command.tenants),
     };
-    principal::admit(state, at, &id, order.role, scope);
+    principal::admit(state, at, &id, command.role, scope);
     let token = ApiToken {
-        name: order.name,
-        secret_hash: order.secret_hash,
+        name: command.name,
+        secret_hash: command.secret_hash,
         creator: actor.to_owned(),
-        expires: at.plus_millis(order.ttl_ms),
+        expires: at.plus_millis(command.ttl_ms),
     };
     let change = Change::principal(&id);
     state.identities.tokens.insert(id, token);
     Ok(change)
 }
 
-fn check(state: &State, order: &Create) -> Result<(), Refusal> {
-    if !(1_000..=TTL_MS_MAX).contains(&order.ttl_ms) {
+fn check(state: &State, command: &Create) -> Result<(), Refusal> {
+    if !(1_000..=TTL_MS_MAX).contains(&command.ttl_ms) {
         return Err(Refusal::field("ttl", "must be between 1 second and 365 days"));
     }
-    if matches!(order.role, Role::Node | Role::Agent) {
+    if matches!(command.role, Role::Node | Role::Agent) {
         return Err(Refusal::field("role", "must be service, operator, auditor or admin"));
     }
-    if order.role == Role::Admin && !order.tenants.is_empty() {
+    if command.role == Role::Admin && !command.tenants.is_empty() {
         let why = "cannot limit an admin, who manages the whole fleet; use the role operator";
         return Err(Refusal::field("tenants", why));
     }
-    order.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))
+    command.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))
 }

@@ -143,7 +143,7 @@ pub const READ_ERRORS: &str = "tenant.read_errors";
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
         Command::AuditOnly(record) => record.action == READ_ERRORS,
-        command => matches!(command, Command::Login(database_login::Order::Create(_))),
+        command => matches!(command, Command::Login(database_login::LoginCommand::Create(_))),
     };
     reads_rows
         && state
@@ -199,11 +199,11 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
     Ok(store(state, approval))
 }
 
-pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, order: Decide) -> Result<Change, Refusal> {
-    let mut approval = get(state, &order.id)?.clone();
+pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, command: Decide) -> Result<Change, Refusal> {
+    let mut approval = get(state, &command.id)?.clone();
     let status = approval.status_at(state, at);
-    if !status.is_open() || (order.approve && status == Status::Approved) {
-        return Err(wrong_state(&order.id, status));
+    if !status.is_open() || (command.approve && status == Status::Approved) {
+        return Err(wrong_state(&command.id, status));
     }
     let is_own = approval.requester == actor;
     let role = state.principals.get(actor).map(|known| known.role);
@@ -213,14 +213,14 @@ pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, order: Decide) -
             approval.request.action
         )));
     }
-    if order.approve {
+    if command.approve {
         check_second_person(state, actor, &approval.requester)?;
         identity::profile::check_other_person(state, actor, &approval.requester)?;
         approval.expires = at.plus_millis(APPROVED_MS);
     }
-    approval.status = if order.approve { Status::Approved } else { Status::Rejected };
+    approval.status = if command.approve { Status::Approved } else { Status::Rejected };
     approval.decider = actor.to_owned();
-    approval.reason = order.reason;
+    approval.reason = command.reason;
     Ok(store(state, approval))
 }
 

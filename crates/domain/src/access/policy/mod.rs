@@ -69,7 +69,7 @@ pub struct Document {
 /// The commands of this module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum PolicyCommand {
     Apply { name: Name, text: String },
     Remove { name: Name },
     RequestApproval(Box<approval::Request>),
@@ -88,17 +88,17 @@ pub struct RefusedCall {
     pub why: String,
 }
 
-impl Order {
+impl PolicyCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
         match self {
-            Order::Apply { name, text } => store(state, at, actor, name, text),
-            Order::Remove { name } => match state.policies.documents.remove(&name) {
+            PolicyCommand::Apply { name, text } => store(state, at, actor, name, text),
+            PolicyCommand::Remove { name } => match state.policies.documents.remove(&name) {
                 Some(_) => Ok(changed(state, &name)),
                 None => Err(Refusal::PolicyNotFound(name.to_string())),
             },
-            Order::RequestApproval(order) => approval::request(state, at, actor, *order),
-            Order::Decide(order) => approval::decide(state, at, actor, order),
-            Order::RecordRefusal(refused) => Ok(Change::of(AuditResource::Action(refused.action))),
+            PolicyCommand::RequestApproval(command) => approval::request(state, at, actor, *command),
+            PolicyCommand::Decide(command) => approval::decide(state, at, actor, command),
+            PolicyCommand::RecordRefusal(refused) => Ok(Change::of(AuditResource::Action(refused.action))),
         }
     }
 
@@ -106,22 +106,22 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{CancelOperation, ChangeAccess, KnowSelf};
         match self {
-            Order::Apply { text, .. } =>
+            PolicyCommand::Apply { text, .. } =>
                 Description::new(RELEASE_0_2, "policy.apply", on_fleet(ChangeAccess), Effect::Plain)
                     .detail(move || format!("sha256 {}", digest::hex(&digest::of_bytes(&[text.as_bytes()])))),
-            Order::Remove { .. } =>
+            PolicyCommand::Remove { .. } =>
                 Description::new(RELEASE_0_2, "policy.remove", on_fleet(ChangeAccess), Effect::Plain),
-            Order::RequestApproval(order) =>
+            PolicyCommand::RequestApproval(command) =>
                 Description::new(RELEASE_0_2, "approval.request", on_fleet(KnowSelf), Effect::Plain)
-                    .detail(move || format!("{} {}", order.action, order.target)),
-            Order::Decide(order) if order.approve =>
-                Description::new(RELEASE_0_2, "approval.approve", on_fleet(CancelOperation), Effect::Approval(&order.id))
-                    .detail(move || order.reason.clone()),
-            Order::Decide(order) =>
-                Description::new(RELEASE_0_2, "approval.reject", on_fleet(CancelOperation), Effect::Approval(&order.id))
+                    .detail(move || format!("{} {}", command.action, command.target)),
+            PolicyCommand::Decide(command) if command.approve =>
+                Description::new(RELEASE_0_2, "approval.approve", on_fleet(CancelOperation), Effect::Approval(&command.id))
+                    .detail(move || command.reason.clone()),
+            PolicyCommand::Decide(command) =>
+                Description::new(RELEASE_0_2, "approval.reject", on_fleet(CancelOperation), Effect::Approval(&command.id))
                     .checked_as("approval.reject")
-                    .detail(move || order.reason.clone()),
-            Order::RecordRefusal(refused) =>
+                    .detail(move || command.reason.clone()),
+            PolicyCommand::RecordRefusal(refused) =>
                 Description::new(RELEASE_0_2, "call.refused", Requirement::AnyNode, Effect::Plain)
                     .detail(move || refused.why.clone()),
         }

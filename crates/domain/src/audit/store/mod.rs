@@ -116,7 +116,7 @@ impl Position {
 /// forwarded [`Position`] backwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum AuditStoreCommand {
     Use(UsedStore),
     Heads(OrdMap<Name, MemberHead>),
     Break { member: Name, detail: String },
@@ -176,36 +176,36 @@ impl Settings {
     }
 }
 
-impl Order {
+impl AuditStoreCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Change {
         let before = state.audit_store.clone();
         let known = &mut state.audit_store;
         match self {
-            Order::Use(store) => {
+            AuditStoreCommand::Use(store) => {
                 known.used.retain(|used| used.url != store.url);
                 known.used.push(store);
             }
-            Order::Heads(heads) => {
+            AuditStoreCommand::Heads(heads) => {
                 for (member, head) in heads {
                     if known.members.get(&member).is_none_or(|old| old.entry < head.entry) {
                         known.members.insert(member, head);
                     }
                 }
             }
-            Order::Break { member, detail } => {
+            AuditStoreCommand::Break { member, detail } => {
                 if known.breaks.get(&member).is_none_or(|old| old.detail != detail) {
                     known.breaks.insert(member, Break { at, detail });
                 }
             }
-            Order::Forwarded(position) => known.forwarded.advance(&position),
-            Order::UseRegional(store) => {
+            AuditStoreCommand::Forwarded(position) => known.forwarded.advance(&position),
+            AuditStoreCommand::UseRegional(store) => {
                 return match regional::record_use(state, at, store) {
                     true => Change::of(AuditResource::AuditStore),
                     false => Change::none(),
                 };
             }
-            Order::Copied(report) => return report.apply(state, at),
-            Order::Verified(attempt) => {
+            AuditStoreCommand::Copied(report) => return report.apply(state, at),
+            AuditStoreCommand::Verified(attempt) => {
                 state.audit_verification.record(attempt, at);
                 return Change::of(AuditResource::AuditStore);
             }
@@ -219,23 +219,23 @@ impl Order {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
         match self {
-            Order::Use(store) | Order::UseRegional(store) =>
+            AuditStoreCommand::Use(store) | AuditStoreCommand::UseRegional(store) =>
                 Description::new(RELEASE_0_2, "audit.use_store", Requirement::Controller, Effect::Plain)
                     .detail(move || store.name.to_string()),
-            Order::Verified(attempt) =>
+            AuditStoreCommand::Verified(attempt) =>
                 Description::new(RELEASE_0_3, "audit.verify", Requirement::Controller, Effect::Plain)
                     .detail(move || attempt.summary()),
-            Order::Copied(report) =>
+            AuditStoreCommand::Copied(report) =>
                 Description::new(RELEASE_0_5, "audit.copy", Requirement::Controller, Effect::Plain)
                     .detail(move || report.summary()),
-            Order::Heads(heads) =>
+            AuditStoreCommand::Heads(heads) =>
                 Description::new(RELEASE_0_2, "audit.heads", Requirement::Controller, Effect::Plain).detail(move || {
                     crate::machine::audit_summary::summarize(heads.iter().map(|(member, head)| format!("{member} {}", head.entry)))
                 }),
-            Order::Break { member, detail } =>
+            AuditStoreCommand::Break { member, detail } =>
                 Description::new(RELEASE_0_2, "audit.gap", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{member}: {detail}")),
-            Order::Forwarded(position) =>
+            AuditStoreCommand::Forwarded(position) =>
                 Description::new(RELEASE_0_2, "audit.forward", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("through revision {}", position.revision)),
         }

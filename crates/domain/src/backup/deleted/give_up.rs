@@ -22,10 +22,10 @@ pub struct GiveUp {
     pub confirm: String,
 }
 
-pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?.clone();
-    tenant.check_etag(&order.etag)?;
-    tenant.check_confirmed(&order.confirm)?;
+pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, command: GiveUp) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?.clone();
+    tenant.check_etag(&command.etag)?;
+    tenant.check_confirmed(&command.confirm)?;
     tenant.check_not_held()?;
     let group = &tenant.placement.group;
     if !state.group(group)?.fenced {
@@ -42,5 +42,5 @@ pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) 
     crate::tenant::adoption::record_left(state, &tenant.id, false);
     let proof =
         format!("given up with group {group}; whether its hosts still hold the database was not checked");
-    operation::release_at_once(state, at, actor, order.operation, &tenant, proof)
+    operation::release_at_once(state, at, actor, command.operation, &tenant, proof)
 }

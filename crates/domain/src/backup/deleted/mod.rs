@@ -262,22 +262,22 @@ pub(crate) fn delete_with_backup(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: Delete,
+    command: Delete,
 ) -> Result<Change, Refusal> {
-    let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, Kind::Final)?;
-    let drills = !order.skip_drill && state.cluster.version >= version::RELEASE_0_2;
+    let take = Take::new(state, state.tenant(&command.tenant)?, &command.operation, Kind::Final)?;
+    let drills = !command.skip_drill && state.cluster.version >= version::RELEASE_0_2;
     // The step `drop_database` also drops the database of the test restore.
     let goals = match drills {
         true => lists::remove(&[Goal::TakeBackup, Goal::LoadDatabase]),
         false => lists::remove(&[Goal::TakeBackup]),
     };
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: operation::Kind::Offboard,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::Delete(FinalBackup { take, status: None }),
         steps: lists::on_primary(goals),
-        turn: order.turn,
+        turn: command.turn,
     };
     task::start(state, at, actor, new)
 }

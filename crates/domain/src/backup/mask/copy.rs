@@ -104,10 +104,10 @@ pub fn is_copy(state: &State, id: &TenantId) -> bool {
     state.cdc.copies.contains(id)
 }
 
-pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?.clone();
-    if order.go_live {
-        return go_live(state, at, &tenant, order);
+pub(crate) fn set_expiry(state: &mut State, at: Stamp, command: &SetExpiry) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?.clone();
+    if command.go_live {
+        return go_live(state, at, &tenant, command);
     }
     let Some(copy) = state.masks.copies.get_mut(&tenant.id) else {
         return Err(tenant.wrong_state("only a copy can expire; delete it with `reeve tenant delete`"));
@@ -115,22 +115,22 @@ pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Res
     if tenant.status == tenant::Status::Deleting {
         return Err(tenant.wrong_state("its deletion has begun; make another copy"));
     }
-    if order.lifetime_ms.is_some() {
-        tenant.check_confirmed(&order.confirm)?;
+    if command.lifetime_ms.is_some() {
+        tenant.check_confirmed(&command.confirm)?;
     }
-    copy.expires = order.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms));
+    copy.expires = command.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms));
     Ok(Change::tenant(&tenant.id))
 }
 
-fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> Result<Change, Refusal> {
-    if order.lifetime_ms.is_some() {
+fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, command: &SetExpiry) -> Result<Change, Refusal> {
+    if command.lifetime_ms.is_some() {
         return Err(Refusal::field("expire_after", "cannot be set for a copy that goes live"));
     }
     tenant.check_has_database()?;
     if state.cdc.copies.remove(&tenant.id).is_none() {
         return Err(tenant.wrong_state("it is already live"));
     }
-    tenant.check_confirmed(&order.confirm)?;
+    tenant.check_confirmed(&command.confirm)?;
     state.migrations.copies.remove(&tenant.id);
     if let Some(copy) = state.masks.copies.get_mut(&tenant.id) {
         copy.expires = None;
@@ -177,15 +177,15 @@ pub(crate) fn expire(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: ExpireCopy,
+    command: ExpireCopy,
 ) -> Result<Change, Refusal> {
-    if !is_due(state, &order.tenant, at) {
+    if !is_due(state, &command.tenant, at) {
         return Ok(Change::none());
     }
     let delete = Delete {
-        confirm: state.tenant(&order.tenant)?.slug.to_string(),
-        tenant: order.tenant,
-        operation: order.operation,
+        confirm: state.tenant(&command.tenant)?.slug.to_string(),
+        tenant: command.tenant,
+        operation: command.operation,
         drop_slots: false,
         etag: String::new(),
         turn: SchedulingOptions::default(),

@@ -29,9 +29,9 @@ pub fn consequences(state: &State, command: &Command) -> Vec<Consequence> {
 }
 
 /// The consequence of a move back.
-pub fn of_move_back(state: &State, order: &move_back::Start) -> Vec<Consequence> {
-    let source = move_back::source(state, &order.tenant).filter(|_| !order.compare_only);
-    let older = source.and_then(|(kept, _)| of_tenant(state, &order.tenant, kept.schema_version));
+pub fn of_move_back(state: &State, command: &move_back::Start) -> Vec<Consequence> {
+    let source = move_back::source(state, &command.tenant).filter(|_| !command.compare_only);
+    let older = source.and_then(|(kept, _)| of_tenant(state, &command.tenant, kept.schema_version));
     Vec::from_iter(older.map(|older| consequence(state, &older)))
 }
 
@@ -61,12 +61,12 @@ fn find<'a>(state: &'a State, command: &Command) -> Option<OlderSchema<'a>> {
 }
 
 /// The version that a restore will load, if the registry knows it. The restore checks again after the load.
-fn restored_version(state: &State, order: &Replace) -> Option<u32> {
-    match &order.point {
-        Point::Latest => backup::find(state, &order.tenant, None).ok().map(version_of),
-        Point::Backup(id) => backup::find(state, &order.tenant, Some(id)).ok().map(version_of),
+fn restored_version(state: &State, command: &Replace) -> Option<u32> {
+    match &command.point {
+        Point::Latest => backup::find(state, &command.tenant, None).ok().map(version_of),
+        Point::Backup(id) => backup::find(state, &command.tenant, Some(id)).ok().map(version_of),
         Point::Time(micros) => {
-            let mut points = state.migrations.tenants.get(&order.tenant)?.restore_points.iter();
+            let mut points = state.migrations.tenants.get(&command.tenant)?.restore_points.iter();
             let (first_missing, _) = points.find(|(_, began)| micros.unsigned_abs() / 1_000 <= began.0)?;
             Some(first_missing.saturating_sub(1))
         }

@@ -65,8 +65,8 @@ pub fn locate(state: &State, id: &TenantId, named: Option<&Name>) -> Result<(Nam
     Ok((group.name.clone(), origin.region.clone()))
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -> Result<Change, Refusal> {
-    let Reclaim { mut create, group, accept_differences } = order;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Reclaim) -> Result<Change, Refusal> {
+    let Reclaim { mut create, group, accept_differences } = command;
     let (id, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
     check_not_deleted(state, &id)?;
     let recovery = state.group(&group)?.fenced.then(|| recovery_of(state, &group)).transpose()?;
@@ -76,9 +76,9 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
         check_same_settings(tenant, &create)?;
         let from = tenant.placement.group.clone();
         let source = find_source(state, tenant, &group, recovery.as_ref(), &operation)?;
-        let order =
+        let command =
             Recover { tenant: id, operation, from, to: target, from_backup: false, accept_differences };
-        return super::recover(state, at, actor, order, Some(source));
+        return super::recover(state, at, actor, command, Some(source));
     }
     let known = state.tenants.get(&id).filter(|_| state.cluster.version >= RELEASE_0_5);
     let known = known.map(|known| {

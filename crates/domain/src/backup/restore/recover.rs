@@ -34,20 +34,21 @@ pub(crate) fn recover(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: Recover,
+    command: Recover,
     source: Option<Source>,
 ) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?.clone();
-    if tenant.placement.group != order.from {
+    let tenant = state.tenant(&command.tenant)?.clone();
+    if tenant.placement.group != command.from {
         return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
     }
-    if !state.group(&order.from)?.fenced {
-        let next = format!("its group is not fenced; if it is lost, run `reeve group fence {}`", order.from);
+    if !state.group(&command.from)?.fenced {
+        let next =
+            format!("its group is not fenced; if it is lost, run `reeve group fence {}`", command.from);
         return Err(tenant.wrong_state(&next));
     }
-    group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
+    group::check_fits(state, &tenant, &command.to).map_err(|why| Refusal::field("to_group", why))?;
     let (from, status) = origin(state, &tenant);
-    if let Some((lost, to)) = state.groups.get(&from).zip(state.groups.get(&order.to)) {
+    if let Some((lost, to)) = state.groups.get(&from).zip(state.groups.get(&command.to)) {
         placement::check_version(state, lost, to).map_err(|why| Refusal::field("to_group", why))?;
     }
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended)
@@ -57,22 +58,23 @@ pub(crate) fn recover(
     }
     let archive =
         window::archive_to_end(state, &tenant, &from).or_else(|| window::earlier_archive(state, &tenant));
-    let archive = archive.filter(|_| !order.from_backup);
+    let archive = archive.filter(|_| !command.from_backup);
     let source = match (source, archive) {
         (Some(source), _) => source,
-        (None, Some(archive)) => Source::archive(state, &tenant, archive, None, &order.operation)?,
+        (None, Some(archive)) => Source::archive(state, &tenant, archive, None, &command.operation)?,
         (None, None) => Source::of(backup::find(state, &tenant.id, None)?),
     };
     operation::abandon(state, at, "its group was lost", |o| o.tenant == tenant.id);
-    state.set_placement(&tenant.id, at, &order.to)?;
+    state.set_placement(&tenant.id, at, &command.to)?;
     state.edit_tenant(&tenant.id, at, |tenant| {
         tenant.status = tenant::Status::Provisioning;
-        tenant.operation = Some(order.operation.clone());
+        tenant.operation = Some(command.operation.clone());
         tenant.unready = None;
         Ok(())
     })?;
-    let restore = Restore::new(source, Purpose::Recover { from, status }).accepting(order.accept_differences);
-    restore.start(state, at, actor, order.operation, tenant.id, SchedulingOptions::default())
+    let restore =
+        Restore::new(source, Purpose::Recover { from, status }).accepting(command.accept_differences);
+    restore.start(state, at, actor, command.operation, tenant.id, SchedulingOptions::default())
 }
 
 /// The group whose data a tenant's recovery uses, and the status that the tenant had there. If the target of an earlier

@@ -51,21 +51,26 @@ pub struct Undo {
     pub refuses_reused_ids: bool,
 }
 
-pub(crate) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace) -> Result<Change, Refusal> {
-    state.tenant(&order.tenant)?.check_confirmed(&order.confirm)?;
-    let source = Source::at(state, at, &order.tenant, &order.point, &order.operation)?;
-    let mut restore = Restore::new(source, Purpose::Replace).accepting(order.accept_differences);
-    restore.refuses_older_schema = order.refuses_older_schema;
-    restore.refuses_reused_ids = order.refuses_reused_ids;
-    restore.start(state, at, actor, order.operation, order.tenant, order.turn)
+pub(crate) fn replace(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: Replace,
+) -> Result<Change, Refusal> {
+    state.tenant(&command.tenant)?.check_confirmed(&command.confirm)?;
+    let source = Source::at(state, at, &command.tenant, &command.point, &command.operation)?;
+    let mut restore = Restore::new(source, Purpose::Replace).accepting(command.accept_differences);
+    restore.refuses_older_schema = command.refuses_older_schema;
+    restore.refuses_reused_ids = command.refuses_reused_ids;
+    restore.start(state, at, actor, command.operation, command.tenant, command.turn)
 }
 
-pub(crate) fn undo(state: &mut State, at: Stamp, actor: &str, order: Undo) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
-    tenant.check_confirmed(&order.confirm)?;
+pub(crate) fn undo(state: &mut State, at: Stamp, actor: &str, command: Undo) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
+    tenant.check_confirmed(&command.confirm)?;
     let mut restore = Restore::new(Source::Kept(last_kept(state, tenant)?.clone()), Purpose::Replace);
-    restore.refuses_reused_ids = order.refuses_reused_ids;
-    restore.start(state, at, actor, order.operation, order.tenant, order.turn)
+    restore.refuses_reused_ids = command.refuses_reused_ids;
+    restore.start(state, at, actor, command.operation, command.tenant, command.turn)
 }
 
 /// The database that an undo would bring back.

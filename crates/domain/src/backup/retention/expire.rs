@@ -99,17 +99,23 @@ pub(crate) fn expired_databases<'a>(
     expired
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let leftover = leftovers::removable(state, &order.tenant).find(|one| one.group == order.group).cloned();
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let leftover =
+        leftovers::removable(state, &command.tenant).find(|one| one.group == command.group).cloned();
     match leftover {
-        Some(leftover) => Removal { leftover }.start(state, at, actor, order.tenant, order.operation),
-        None => open(state, at, actor, order, true),
+        Some(leftover) => Removal { leftover }.start(state, at, actor, command.tenant, command.operation),
+        None => open(state, at, actor, command, true),
     }
 }
 
-pub(crate) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?.clone();
-    tenant.check_confirmed(&order.confirm)?;
+pub(crate) fn discard(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: Discard,
+) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?.clone();
+    tenant.check_confirmed(&command.confirm)?;
     tenant.check_not_held()?;
     operation::is_free(state, &tenant, Default::default())?;
     let has_backup = state
@@ -127,24 +133,30 @@ pub(crate) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard)
     let Some(group) = expired_databases(state, &tenant.id, at).last().map(|k| k.group.clone()) else {
         return Err(tenant.wrong_state("it has no replaced database to discard"));
     };
-    let order = Start { tenant: order.tenant, operation: order.operation, group };
-    open(state, at, actor, order, false)
+    let command = Start { tenant: command.tenant, operation: command.operation, group };
+    open(state, at, actor, command, false)
 }
 
-fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool) -> Result<Change, Refusal> {
-    let here = expired_databases(state, &order.tenant, at).into_iter();
-    let is_spared = scheduled && guard::is_damaged(state, &order.tenant);
-    let here = here.filter(|kept| kept.group == order.group && !is_spared);
+fn open(
+    state: &mut State,
+    at: Stamp,
+    actor: &str,
+    command: Start,
+    scheduled: bool,
+) -> Result<Change, Refusal> {
+    let here = expired_databases(state, &command.tenant, at).into_iter();
+    let is_spared = scheduled && guard::is_damaged(state, &command.tenant);
+    let here = here.filter(|kept| kept.group == command.group && !is_spared);
     let databases: Vec<String> = here.map(|kept| kept.name.clone()).collect();
     let backups = match databases.is_empty() {
-        true => expired_backups(state, &order.tenant, &in_use(state), at),
+        true => expired_backups(state, &command.tenant, &in_use(state), at),
         false => Vec::new(),
     };
     let backups: Vec<BackupRef> = backups.into_iter().cloned().collect();
     if backups.is_empty() && databases.is_empty() {
         return Ok(Change::none());
     }
-    Expire { backups, databases }.start(state, at, actor, order, scheduled)
+    Expire { backups, databases }.start(state, at, actor, command, scheduled)
 }
 
 impl Expire {
@@ -155,10 +167,10 @@ impl Expire {
         state: &mut State,
         at: Stamp,
         actor: &str,
-        order: Start,
+        command: Start,
         scheduled: bool,
     ) -> Result<Change, Refusal> {
-        crate::backup::edit(state, &order.tenant, |catalog| {
+        crate::backup::edit(state, &command.tenant, |catalog| {
             for backup in catalog.backups.iter_mut().filter(|b| self.backups.contains(&b.at)) {
                 backup.status = Status::Expiring;
             }
@@ -171,11 +183,11 @@ impl Expire {
             false => Goal::DropSideDatabase,
         };
         let new = NewTask {
-            id: order.operation,
+            id: command.operation,
             kind: Kind::Expire,
-            tenant: order.tenant,
+            tenant: command.tenant,
             task: Task::Expire(self),
-            steps: vec![(goal, Executor::PrimaryOf(order.group))],
+            steps: vec![(goal, Executor::PrimaryOf(command.group))],
             turn: take::scheduling(scheduled),
         };
         task::start(state, at, actor, new)

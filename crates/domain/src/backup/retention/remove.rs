@@ -26,12 +26,12 @@ pub struct Start {
     pub force: bool,
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let backup = check(state, &order)?;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let backup = check(state, &command)?;
     let start = expire::Start {
-        group: group(state, &order.tenant, backup)?,
-        tenant: order.tenant,
-        operation: order.operation,
+        group: group(state, &command.tenant, backup)?,
+        tenant: command.tenant,
+        operation: command.operation,
     };
     let expire = Expire { backups: vec![backup.at.clone()], databases: Vec::new() };
     expire.start(state, at, actor, start, false)
@@ -58,26 +58,26 @@ fn why_needed(state: &State, tenant: &TenantId, id: &BackupId) -> Option<String>
 
 /// Finds the backup and checks that it may be deleted. A backup that is already marked as being deleted is accepted,
 /// so that a failed deletion can be retried.
-fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
-    let (slug, id) = (deleted::slug_of(state, &order.tenant)?, &order.backup);
-    if order.confirm != slug.as_str() {
+fn check<'a>(state: &'a State, command: &Start) -> Result<&'a Backup, Refusal> {
+    let (slug, id) = (deleted::slug_of(state, &command.tenant)?, &command.backup);
+    if command.confirm != slug.as_str() {
         return Err(Refusal::ConfirmationMissing(slug.to_string()));
     }
-    let all = state.backups.get(&order.tenant).map_or(&[][..], |c| &c.backups);
+    let all = state.backups.get(&command.tenant).map_or(&[][..], |c| &c.backups);
     let backup = all.iter().find(|backup| backup.at.id == *id);
     let backup =
         backup.ok_or_else(|| Refusal::BackupNotFound(format!("tenant {slug} has no backup {id}")))?;
     let user = state.open_operations().find(|o| o.backups().contains(&backup.at));
-    let next = if policy::is_held(state, &order.tenant) {
+    let next = if policy::is_held(state, &command.tenant) {
         "it is under a legal hold; lift that first".to_owned()
     } else if let Some(user) = user {
         format!("operation {} is using backup {id}; wait for that, or cancel it", user.id)
-    } else if let Some(why) = why_needed(state, &order.tenant, id).filter(|_| !order.force) {
+    } else if let Some(why) = why_needed(state, &command.tenant, id).filter(|_| !command.force) {
         format!("{why}; --force removes it anyway")
     } else {
         return Ok(backup);
     };
-    let status = state.tenants.get(&order.tenant).map(|tenant| tenant.status.as_str());
+    let status = state.tenants.get(&command.tenant).map(|tenant| tenant.status.as_str());
     Err(Refusal::WrongState { tenant: slug.to_string(), state: status.unwrap_or("deleted").to_owned(), next })
 }
 

@@ -16,33 +16,33 @@ use crate::machine::state::State;
 /// What a change of policy would delete. The description names only the tenants that the caller `sees`.
 pub fn by_policy(
     state: &State,
-    order: &policy::Update,
+    command: &policy::Update,
     sees: &dyn Fn(&TenantId) -> bool,
     now: Stamp,
 ) -> Option<Consequence> {
     let mut after = state.clone();
-    policy::update(&mut after, order).ok()?;
+    policy::update(&mut after, command).ok()?;
     let found = [newly_expired(state, &after, sees, now), shorter_undeletes(state, &after, sees, now)];
     let texts: Vec<String> = found.into_iter().flatten().map(|one| one.description).collect();
     (!texts.is_empty()).then(|| Kind::BackupLoss.because(texts.join("; ")))
 }
 
 /// What lifting a legal hold would delete.
-pub fn by_hold(state: &State, order: &policy::Hold, now: Stamp) -> Option<Consequence> {
+pub fn by_hold(state: &State, command: &policy::Hold, now: Stamp) -> Option<Consequence> {
     let mut after = state.clone();
-    policy::hold(&mut after, now, order).ok()?;
-    newly_expired(state, &after, &|id| *id == order.tenant, now)
+    policy::hold(&mut after, now, command).ok()?;
+    newly_expired(state, &after, &|id| *id == command.tenant, now)
 }
 
 /// What a shorter window for point-in-time recovery would delete. An archive that is no longer written keeps its
 /// window, so neither a new store nor a window of 0 days deletes anything early.
-pub fn by_window(state: &State, order: &store::Add, now: Stamp) -> Option<Consequence> {
-    let (known, days) = (state.backup_stores.get(&order.name)?, order.pitr_days?);
+pub fn by_window(state: &State, command: &store::Add, now: Stamp) -> Option<Consequence> {
+    let (known, days) = (state.backup_stores.get(&command.name)?, command.pitr_days?);
     let mut after = state.clone();
-    store::add(&mut after, now, order.clone()).ok()?;
+    store::add(&mut after, now, command.clone()).ok()?;
     let written = after.groups.values().filter_map(|group| wal_archive::written(&after, group));
     let (mut groups, mut longest_ms) = (Vec::new(), 0_u64);
-    for archive in written.filter(|archive| archive.at.store == order.name) {
+    for archive in written.filter(|archive| archive.at.store == command.name) {
         let former_days = if known.pitr_days == 0 { archive.keep_days } else { known.pitr_days };
         let lost_ms =
             restorable_ms(archive, kept_from(archive, former_days, now), kept_from(archive, days, now));

@@ -132,8 +132,8 @@ impl Check {
 }
 
 /// Starts a check, replacing any earlier check of the same store.
-pub(crate) fn start(state: &mut State, at: Stamp, order: store::Add) -> Result<Change, Refusal> {
-    let (store, copy_of) = store::validate(state, at, order)?;
+pub(crate) fn start(state: &mut State, at: Stamp, command: store::Add) -> Result<Change, Refusal> {
+    let (store, copy_of) = store::validate(state, at, command)?;
     let checks = state.store_checks.clone().into_iter();
     state.store_checks = checks.filter(|(_, check)| !check.has_expired(at)).collect();
     let name = store.name.clone();

@@ -23,7 +23,7 @@ use crate::values::Name;
 pub const LAG_MAX_MS: u64 = 30 * 60_000;
 /// The maximum number of backups that a primary is asked to copy in one round. This also limits the size of a report.
 pub const BATCH_MAX: usize = 100;
-/// Each [`Order`] asks the agent to spot-check this many of the backups that were copied earlier.
+/// Each [`CopyOrder`] asks the agent to spot-check this many of the backups that were copied earlier.
 const SAMPLES: usize = 16;
 /// The minimum interval between Raft log entries that record progress in copying a WAL archive.
 const REFRESH_MS: u64 = 4 * 60_000;
@@ -76,7 +76,7 @@ pub enum Round {
 
 /// The backups and WAL archives that one primary should copy next.
 #[derive(Debug)]
-pub struct Order<'a> {
+pub struct CopyOrder<'a> {
     pub original: &'a Store,
     pub copy: &'a Store,
     pub is_started: bool,
@@ -111,7 +111,7 @@ pub fn original_of<'a>(state: &'a State, copy: &Name) -> Option<&'a Store> {
 }
 
 /// An agent's copying orders, one for each copy in the agent's region. Only a primary gets orders.
-pub fn orders<'a>(state: &'a State, agent: &Name, now: Stamp) -> Vec<Order<'a>> {
+pub fn orders<'a>(state: &'a State, agent: &Name, now: Stamp) -> Vec<CopyOrder<'a>> {
     let order = |share: Share<'a>| {
         let (copied, mut backups): (Vec<&Backup>, Vec<&Backup>) =
             share.backups().map(|(_, backup)| backup).partition(|b| b.copied);
@@ -119,7 +119,7 @@ pub fn orders<'a>(state: &'a State, agent: &Name, now: Stamp) -> Vec<Order<'a>> 
         backups.truncate(BATCH_MAX);
         let first = now.0 as usize % copied.len().max(1);
         let samples = copied.iter().cycle().skip(first).take(SAMPLES.min(copied.len()));
-        Order {
+        CopyOrder {
             original: share.original,
             copy: share.copy,
             is_started: share.progress.is_started,
@@ -247,17 +247,17 @@ pub(crate) fn changed(copy: &Name) -> Change {
 
 /// Validates `order.copy_of`. If the store being added is a copy, returns its original. An existing store cannot
 /// change from a copy to an original, or the reverse.
-pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Option<&'a Store>, Refusal> {
+pub(crate) fn validate<'a>(state: &'a State, command: &store::Add) -> Result<Option<&'a Store>, Refusal> {
     let refuse = |why: String| Err(Refusal::field("copy_of", why));
-    let original = match (state.backup_stores.contains_key(&order.name), &order.copy_of) {
-        (true, wanted) => match original_of(state, &order.name) {
+    let original = match (state.backup_stores.contains_key(&command.name), &command.copy_of) {
+        (true, wanted) => match original_of(state, &command.name) {
             known if wanted.is_none() || wanted.as_ref() == known.map(|store| &store.name) => known,
-            _ => return Err(Refusal::AlreadyExists(format!("backup store {}", order.name))),
+            _ => return Err(Refusal::AlreadyExists(format!("backup store {}", command.name))),
         },
         (false, None) => None,
         (false, Some(wanted)) => {
             let original = store::get(state, wanted)?;
-            if original.region != order.region {
+            if original.region != command.region {
                 return refuse(format!("store {wanted} is in region {}", original.region));
             }
             if state.store_copies.contains_key(wanted) {
@@ -268,13 +268,14 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
             }
             let endpoint = |s3: &Option<store::S3>| s3.as_ref().map(|s3| s3.endpoint.clone());
             let mut stores = state.backup_stores.values();
-            if let Some(same) = stores.find(|s| s.url == order.url && endpoint(&s.s3) == endpoint(&order.s3))
+            if let Some(same) =
+                stores.find(|s| s.url == command.url && endpoint(&s.s3) == endpoint(&command.s3))
             {
                 let why = format!("is that of store {}; a copy needs a place of its own", same.name);
                 return Err(Refusal::field("url", why));
             }
             // An old agent would not copy backups, and would not delete expired backups from the copy.
-            let groups = state.groups.values().filter(|g| g.region == order.region && !g.fenced);
+            let groups = state.groups.values().filter(|g| g.region == command.region && !g.fenced);
             let mut members = groups.flat_map(|group| &group.members);
             if let Some(old) = members.find(|member| !store::check::is_capable(member)) {
                 return Err(Refusal::AgentTooOld {
@@ -285,7 +286,7 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
             Some(original)
         }
     };
-    if original.is_some() && order.pitr_days.is_some() {
+    if original.is_some() && command.pitr_days.is_some() {
         // Released wording. Users see: "a copy inherits its point-in-time window; set it on the original store".
         let why = "a copy has the window of its original; change that one";
         return Err(Refusal::field("pitr_days", why));

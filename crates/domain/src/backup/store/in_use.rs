@@ -10,8 +10,8 @@ use crate::machine::state::State;
 use crate::values::Name;
 
 /// The consequence of removing a store that is in use. It covers every case in which the state machine needs `force`.
-pub fn consequence(state: &State, order: &Remove) -> Option<Consequence> {
-    let store = state.backup_stores.get(&order.name)?;
+pub fn consequence(state: &State, command: &Remove) -> Option<Consequence> {
+    let store = state.backup_stores.get(&command.name)?;
     let name = &store.name;
     let is_only_here = |backup: &&Backup| backup.at.store == *name && !backup.copied;
     let counts = state.backups.values().map(|catalog| catalog.backups.iter().filter(is_only_here).count());
@@ -33,7 +33,7 @@ pub fn consequence(state: &State, order: &Remove) -> Option<Consequence> {
     let held = [
         (!counts.is_empty()).then_some(backups),
         (!groups.is_empty()).then(|| format!("the WAL archives of {}", some_names(&groups))),
-        order.holds_registry_backups.then(|| "the registry's backups".to_owned()),
+        command.holds_registry_backups.then(|| "the registry's backups".to_owned()),
         has_audit_records.then(|| "audit records".to_owned()),
     ];
     let held: Vec<String> = held.into_iter().flatten().collect();

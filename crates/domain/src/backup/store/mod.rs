@@ -113,13 +113,13 @@ pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
     originals.max_by_key(|store| (!store.is_read_only, store.revision))
 }
 
-/// The store whose point-in-time window `order` would shorten. An order can do that by changing the store's settings,
-/// or by adding a store with a shorter window that becomes the region's current store.
-pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
-    let (store, days) = match state.backup_stores.get(&order.name) {
-        Some(known) => (known, order.pitr_days?),
-        None if order.copy_of.is_some() => return None,
-        None => (current(state, &order.region)?, order.pitr_days.unwrap_or(PITR_DAYS_DEFAULT)),
+/// The store whose point-in-time window `command` would shorten. A command can do that by changing the store's
+/// settings, or by adding a store with a shorter window that becomes the region's current store.
+pub fn shortened_by<'a>(state: &'a State, command: &Add) -> Option<&'a Store> {
+    let (store, days) = match state.backup_stores.get(&command.name) {
+        Some(known) => (known, command.pitr_days?),
+        None if command.copy_of.is_some() => return None,
+        None => (current(state, &command.region)?, command.pitr_days.unwrap_or(PITR_DAYS_DEFAULT)),
     };
     (days < store.pitr_days).then_some(store)
 }
@@ -150,9 +150,9 @@ pub fn get<'a>(state: &'a State, name: &Name) -> Result<&'a Store, Refusal> {
     })
 }
 
-pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Refusal> {
-    let registry_backups = order.registry_backups;
-    let (store, original) = validate(state, at, order)?;
+pub(super) fn add(state: &mut State, at: Stamp, command: Add) -> Result<Change, Refusal> {
+    let registry_backups = command.registry_backups;
+    let (store, original) = validate(state, at, command)?;
     if registry_backups == Some(false) {
         state.stores_without_registry.insert(store.name.clone());
     } else if registry_backups == Some(true) {
@@ -165,13 +165,14 @@ pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Re
     Ok(change)
 }
 
-/// Validates `order`. Returns the store that would be added and, if that store is a copy, the name of its original.
-pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, Option<Name>), Refusal> {
-    if !state.regions.contains_key(&order.region) {
-        return Err(Refusal::RegionUnknown(order.region));
+/// Validates `command`. Returns the store that would be added and, if that store is a copy, the name of its original.
+pub(super) fn validate(state: &State, at: Stamp, command: Add) -> Result<(Store, Option<Name>), Refusal> {
+    if !state.regions.contains_key(&command.region) {
+        return Err(Refusal::RegionUnknown(command.region));
     }
-    let known = state.backup_stores.get(&order.name);
-    if let Some(known) = known.filter(|known| (&known.region, &known.url) != (&order.region, &order.url)) {
+    let known = state.backup_stores.get(&command.name);
+    if let Some(known) = known.filter(|known| (&known.region, &known.url) != (&command.region, &command.url))
+    {
         let what = format!("backup store {} ({} in {})", known.name, known.url, known.region);
         return Err(Refusal::AlreadyExists(what));
     }
@@ -179,19 +180,19 @@ pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, O
         let why = format!("there are {STORES_MAX} stores already, which is the limit; remove one first");
         return Err(Refusal::field("name", why));
     }
-    let original = copy::validate(state, &order)?;
+    let original = copy::validate(state, &command)?;
     let inherited = original.or(known).map(|store| store.pitr_days);
-    let pitr_days = order.pitr_days.or(inherited).unwrap_or(PITR_DAYS_DEFAULT);
+    let pitr_days = command.pitr_days.or(inherited).unwrap_or(PITR_DAYS_DEFAULT);
     if pitr_days > PITR_DAYS_MAX {
         let why = format!("is {pitr_days}; at most {PITR_DAYS_MAX} are allowed");
         return Err(Refusal::field("pitr_days", why));
     }
     let (added, revision) = known.map_or((at, state.revision.next()), |k| (k.added, k.revision));
     let store = Store {
-        name: order.name,
-        region: order.region,
-        url: order.url,
-        s3: order.s3,
+        name: command.name,
+        region: command.region,
+        url: command.url,
+        s3: command.s3,
         pitr_days,
         added,
         revision,
@@ -202,21 +203,21 @@ pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, O
     Ok((store, original.map(|store| store.name.clone())))
 }
 
-pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Change, Refusal> {
-    let store = get(state, &order.name)?.clone();
+pub(super) fn remove(state: &mut State, at: Stamp, command: &Remove) -> Result<Change, Refusal> {
+    let store = get(state, &command.name)?.clone();
     let name = &store.name;
     let uses_it = |operation: &&Operation| operation.backups().iter().any(|b| b.store == *name);
     if let Some(operation) = state.open_operations().find(uses_it) {
         let why = format!("operation {} is using it; wait for that, or cancel it", operation.id);
         return Err(Refusal::field("store", why));
     }
-    let own_data = registry_data(state, order).filter(|_| !order.force);
+    let own_data = registry_data(state, command).filter(|_| !command.force);
     let needs_force = |why: String| match own_data {
         Some(data) => Refusal::field("store", format!("{why}; the store also holds {data}")),
         None => Refusal::field("store", why),
     };
     // With `--force`, the copy replaces the store, and anything that is not yet copied is dropped from the catalog.
-    if let Some(copy) = copy::copy_of(state, name).filter(|_| !order.force) {
+    if let Some(copy) = copy::copy_of(state, name).filter(|_| !command.force) {
         let why = format!(
             // Released wording. Users see: "use --force to replace the store with that copy, losing whatever is not
             // copied yet".
@@ -226,7 +227,7 @@ pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Cha
         return Err(needs_force(why));
     }
     let audited = regional::present(state).find(|(_, used)| used.url == store.url);
-    if let Some((region, _)) = audited.filter(|_| !order.force) {
+    if let Some((region, _)) = audited.filter(|_| !command.force) {
         let why = format!(
             "it is the audit store of region {region}; choose another with `reeve audit set --regional-store`, or use \
              --force to let that region's records wait"
@@ -242,7 +243,7 @@ pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Cha
         let why = format!("it holds backups of tenant {held}, which is under a legal hold");
         return Err(Refusal::field("store", why));
     }
-    if !stored.is_empty() && !order.force {
+    if !stored.is_empty() && !command.force {
         let why = format!(
             "it holds backups of {} tenants; add another store and let them expire, or use --force to drop them from \
              the catalog",
@@ -250,7 +251,7 @@ pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Cha
         );
         return Err(needs_force(why));
     }
-    if let Some(group) = wal_archive::groups_in(state, name).next().filter(|_| !order.force) {
+    if let Some(group) = wal_archive::groups_in(state, name).next().filter(|_| !command.force) {
         let why = format!(
             "it holds the WAL archive of group {group}; add another store and let it expire, or use --force to give it up"
         );
@@ -274,12 +275,12 @@ pub(super) fn remove(state: &mut State, at: Stamp, order: &Remove) -> Result<Cha
     Ok(changed(name))
 }
 
-/// Describes the registry's own data in the store that `order` removes, for use in a refusal. Returns `None` if the
+/// Describes the registry's own data in the store that `command` removes, for use in a refusal. Returns `None` if the
 /// registry writes nothing to that store.
-fn registry_data(state: &State, order: &Remove) -> Option<&'static str> {
+fn registry_data(state: &State, command: &Remove) -> Option<&'static str> {
     let is_audit_store = state.cluster.version >= RELEASE_0_4
-        && audit_store(state, "").is_ok_and(|store| store.name == order.name);
-    match (order.holds_registry_backups, is_audit_store) {
+        && audit_store(state, "").is_ok_and(|store| store.name == command.name);
+    match (command.holds_registry_backups, is_audit_store) {
         (true, true) => Some("the registry's backups and the fleet's audit records"),
         (true, false) => Some("the registry's backups"),
         (false, true) => Some("the fleet's audit records"),

@@ -66,25 +66,25 @@ impl Drills {
     }
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    state.tenant(&order.tenant)?;
-    let point = order.micros.map_or(Point::LatestTime, Point::Time);
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    state.tenant(&command.tenant)?;
+    let point = command.micros.map_or(Point::LatestTime, Point::Time);
     let Source::Archive { archive, micros, take, or_end } =
-        Source::at(state, at, &order.tenant, &point, &order.operation)?
+        Source::at(state, at, &command.tenant, &point, &command.operation)?
     else {
         return Err(Refusal::field("time", "is not in a WAL archive"));
     };
     let goals = [Goal::TakeBackup, Goal::LoadDatabase, Goal::DropSideDatabase];
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Drill,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::TimeDrill(TimeDrill { archive: archive.clone(), micros, or_end, take }),
         steps: goals.map(|goal| (goal, Executor::Primary)).into(),
-        turn: take::scheduling(order.scheduled),
+        turn: take::scheduling(command.scheduled),
     };
     let change = task::start(state, at, actor, new)?;
-    if order.scheduled {
+    if command.scheduled {
         // A drill reads only one tenant's files from one base backup. Request a verification to check the other files.
         super::edit(state, &archive, |archive| archive.bases.verify.requested += 1);
     }

@@ -111,7 +111,7 @@ pub enum Purpose {
 /// The commands about keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum KeysCommand {
     Stage {
         purpose: Purpose,
         ring: Arc<Ring>,
@@ -173,33 +173,33 @@ impl Keys {
     }
 }
 
-impl Order {
+impl KeysCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let before = state.keys.clone();
         match self {
-            Order::Stage { ring, purpose } => {
+            KeysCommand::Stage { ring, purpose } => {
                 stage(state, ring)?;
                 if purpose == Purpose::Rotate {
                     crate::tenant::erasure::erase::note_resolved_alias(state);
                 }
             }
-            Order::ReportProvider { node, error } => {
+            KeysCommand::ReportProvider { node, error } => {
                 return provider_check::report(state, node, error).map(change_if);
             }
-            Order::Activate { generation } => activate(state, at, generation),
-            Order::Cancel => state.keys.pending = None,
-            Order::Rewrap(order) => {
-                return Ok(change_if(rewrap::apply(state, &order, state.revision.next())));
+            KeysCommand::Activate { generation } => activate(state, at, generation),
+            KeysCommand::Cancel => state.keys.pending = None,
+            KeysCommand::Rewrap(command) => {
+                return Ok(change_if(rewrap::apply(state, &command, state.revision.next())));
             }
-            Order::ReportNode { node, report } if state.nodes.contains_key(&node) => {
+            KeysCommand::ReportNode { node, report } if state.nodes.contains_key(&node) => {
                 state.keys.nodes.retain(|id, _| state.nodes.contains_key(id));
                 state.keys.nodes.insert(node, report);
             }
-            Order::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
-            Order::ReportStore { agent, store, generation, unreadable, error } => {
+            KeysCommand::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
+            KeysCommand::ReportStore { agent, store, generation, unreadable, error } => {
                 report_store(state, &agent, &store, generation, unreadable, error)
             }
-            Order::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
+            KeysCommand::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
         }
         Ok(change_if(state.keys != before))
     }
@@ -208,7 +208,7 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::ChangeCluster;
         match self {
-            Order::Stage { purpose, .. } => {
+            KeysCommand::Stage { purpose, .. } => {
                 let name = match purpose {
                     Purpose::Rotate => "key.rotate",
                     Purpose::Retire => "key.retire",
@@ -217,28 +217,28 @@ impl Order {
                 };
                 Description::new(RELEASE_0_2, name, Requirement::ControllerOr(ChangeCluster, None), Effect::Plain)
             }
-            Order::Activate { generation } =>
+            KeysCommand::Activate { generation } =>
                 Description::new(RELEASE_0_2, "key.activate", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("generation {generation}")),
-            Order::Cancel =>
+            KeysCommand::Cancel =>
                 Description::new(RELEASE_0_2, "key.cancel", on_fleet(ChangeCluster), Effect::Plain),
-            Order::Rewrap(order) =>
+            KeysCommand::Rewrap(command) =>
                 Description::new(RELEASE_0_2, "key.rewrap", Requirement::Controller, Effect::Plain)
-                    .detail(move || format!("{} secrets", order.secrets.len())),
-            Order::ReportNode { node, report } => {
+                    .detail(move || format!("{} secrets", command.secrets.len())),
+            KeysCommand::ReportNode { node, report } => {
                 let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
                 Description::new(RELEASE_0_2, "key.report_node", requirement, Effect::Plain)
                     .detail(move || format!("node {node} uses generation {}", report.active))
             }
-            Order::ReportStore { agent, store, error, .. } =>
+            KeysCommand::ReportStore { agent, store, error, .. } =>
                 Description::new(RELEASE_0_2, "key.report_store", Requirement::Agent(agent), Effect::Plain)
                     .detail(move || match error.is_empty() {
                         true => format!("store {store} is up to date"),
                         false => format!("store {store}: {error}"),
                     }),
-            Order::SetSchedule { .. } =>
+            KeysCommand::SetSchedule { .. } =>
                 Description::new(RELEASE_0_2, "key.schedule", on_fleet(ChangeCluster), Effect::Plain),
-            Order::ReportProvider { node, error } => {
+            KeysCommand::ReportProvider { node, error } => {
                 let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
                 Description::new(RELEASE_0_3, "key.report_provider", requirement, Effect::Plain)
                     .detail(move || match error.is_empty() {

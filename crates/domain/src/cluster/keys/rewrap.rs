@@ -136,8 +136,8 @@ pub fn plan(
 }
 
 /// Applies a batch, and returns whether any secret was replaced. Changed tenants are marked as modified at `revision`.
-pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
-    let by_place: BTreeMap<(Vec<u8>, String), &Sealed> = order
+pub fn apply(state: &mut State, command: &Rewrap, revision: Revision) -> bool {
+    let by_place: BTreeMap<(Vec<u8>, String), &Sealed> = command
         .secrets
         .iter()
         .map(|new| ((new.nonce.clone(), new.sealed.parts().aad.to_owned()), &new.sealed))
@@ -147,10 +147,10 @@ pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
         new.map(|new| old.clone_from(new)).is_some()
     };
     let mut happened = false;
-    if order.tenants.is_empty() {
+    if command.tenants.is_empty() {
         visit_others(state, &mut |sealed| happened |= replace(sealed));
     }
-    for id in &order.tenants {
+    for id in &command.tenants {
         let Some(mut tenant) = state.tenants.get(id).map(|tenant| Tenant::clone(tenant)) else {
             continue;
         };

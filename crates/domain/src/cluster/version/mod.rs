@@ -86,23 +86,23 @@ pub struct RaiseVersion {
 }
 
 /// Raises the version if every node supports it. The version never decreases.
-pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal> {
-    if order.to <= state.cluster.version {
+pub fn raise(state: &mut State, command: &RaiseVersion) -> Result<Change, Refusal> {
+    if command.to <= state.cluster.version {
         return Ok(Change::none());
     }
-    let knows = |id: &NodeId| order.known.get(id).is_some_and(|known| known.holds(order.to));
+    let knows = |id: &NodeId| command.known.get(id).is_some_and(|known| known.holds(command.to));
     if let Some(behind) = state.nodes.keys().find(|id| !knows(id)) {
         // Released wording. Users see: "has not reported that it supports version".
-        let why = format!("node {behind} is not known to know version {}; upgrade it first", order.to);
+        let why = format!("node {behind} is not known to know version {}; upgrade it first", command.to);
         return Err(Refusal::Fenced(why));
     }
     let had_history = location_history::is_kept(state);
-    if (state.cluster.version + 1..=order.to).contains(&RELEASE_0_5) {
+    if (state.cluster.version + 1..=command.to).contains(&RELEASE_0_5) {
         suspect::mark_all(state);
         regional::confine(state);
         readers::begin(state);
     }
-    state.cluster.version = order.to;
+    state.cluster.version = command.to;
     if !had_history && location_history::is_kept(state) {
         location_history::rebuild(state);
     }

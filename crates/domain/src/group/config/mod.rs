@@ -121,14 +121,14 @@ impl Update {
 }
 
 /// Changes a group's settings. Setting the same value again changes nothing, unless a member has rejected it.
-pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
-    let group = state.group(&order.group)?;
-    features::require(state, &order.group, Feature::Settings, "group")?;
-    let before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
+pub fn update(state: &mut State, command: Update) -> Result<Change, Refusal> {
+    let group = state.group(&command.group)?;
+    features::require(state, &command.group, Feature::Settings, "group")?;
+    let before = state.group_configs.get(&command.group).cloned().unwrap_or_default();
     let revision = state.revision.next();
     let mut config = before.clone();
-    config.settings.retain(|name, _| !order.unset.contains(name));
-    for (name, value) in order.set {
+    config.settings.retain(|name, _| !command.unset.contains(name));
+    for (name, value) in command.set {
         let is_same = config.settings.get(&name).is_some_and(|old| old.value == value);
         if !is_same || is_rejected(group, &name) {
             config.settings.insert(name, Setting { value, revision });
@@ -137,7 +137,7 @@ pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
     if config.settings.len() > SETTINGS_MAX {
         let why = format!(
             "group {} would have {} settings; at most {SETTINGS_MAX} are allowed",
-            order.group,
+            command.group,
             config.settings.len()
         );
         return Err(Refusal::field("set", why));
@@ -146,8 +146,8 @@ pub fn update(state: &mut State, order: Update) -> Result<Change, Refusal> {
         return Ok(Change::none());
     }
     config.revision = revision;
-    state.group_configs.insert(order.group.clone(), config);
-    Ok(Change::group(&order.group))
+    state.group_configs.insert(command.group.clone(), config);
+    Ok(Change::group(&command.group))
 }
 
 /// Takes the settings that change what SQL means from a primary that has applied a configuration which a restore of the

@@ -185,11 +185,11 @@ pub(crate) fn automatic_reason(cause: Cause) -> &'static str {
 }
 
 /// Carries out an operator's command on an external group.
-pub(crate) fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
-    let name = &order.group;
-    match &order.action {
+pub(crate) fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Result<Change, Refusal> {
+    let name = &command.group;
+    match &command.action {
         Action::Switchover { target } => {
-            let requester = Requester { actor: actor.to_owned(), reason: order.reason.clone() };
+            let requester = Requester { actor: actor.to_owned(), reason: command.reason.clone() };
             hand_over(state, at, name, target, Cause::Switchover, requester)
         }
         Action::RemoveMember(member) => {

@@ -231,9 +231,9 @@ pub(super) fn report(
     at: Stamp,
     before: &Group,
     external_before: &ExternalGroup,
-    order: ReportMember,
+    command: ReportMember,
 ) -> Change {
-    let ReportMember { agent, mut facts } = order;
+    let ReportMember { agent, mut facts } = command;
     let (mut group, mut external) = (before.clone(), external_before.clone());
     let pem = (facts.external.as_mut()).map(|server| std::mem::take(&mut server.server_ca_pem));
     let ca = pem.filter(|pem| !pem.is_empty()).map(ProviderCa::of);

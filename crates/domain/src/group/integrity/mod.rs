@@ -68,25 +68,25 @@ pub fn damage<'a>(state: &'a State, member: &Name, database: &str) -> Option<&'a
     state.damage.get(member)?.get(database)
 }
 
-pub(crate) fn apply(state: &mut State, at: Stamp, order: ReportDamage) -> Result<Change, Refusal> {
-    if order.found.len() > FOUND_MAX || order.found.values().any(|text| text.len() > DETAIL_BYTES_MAX) {
+pub(crate) fn apply(state: &mut State, at: Stamp, command: ReportDamage) -> Result<Change, Refusal> {
+    if command.found.len() > FOUND_MAX || command.found.values().any(|text| text.len() > DETAIL_BYTES_MAX) {
         let why = format!("takes at most {FOUND_MAX} details of {DETAIL_BYTES_MAX} bytes");
         return Err(Refusal::field("found", why));
     }
-    let before = state.damage.get(&order.member).cloned().unwrap_or_default();
+    let before = state.damage.get(&command.member).cloned().unwrap_or_default();
     let mut after = before.clone();
-    after.retain(|database, _| !order.ended.contains(database));
-    for (database, detail) in order.found {
+    after.retain(|database, _| !command.ended.contains(database));
+    for (database, detail) in command.found {
         let since = after.get(&database).map_or(at, |known| known.since);
         after.insert(database, Damage { since, detail });
     }
     if after == before {
         return Ok(Change::none());
     }
-    let change = Change::of(AuditResource::Damage(order.member.clone()));
+    let change = Change::of(AuditResource::Damage(command.member.clone()));
     match after.is_empty() {
-        true => state.damage.remove(&order.member),
-        false => state.damage.insert(order.member, after),
+        true => state.damage.remove(&command.member),
+        false => state.damage.insert(command.member, after),
     };
     Ok(change)
 }

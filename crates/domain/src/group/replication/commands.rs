@@ -120,9 +120,9 @@ impl Manage {
 }
 
 /// Carries out an operator's command.
-pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
-    edit(state, &order.group, |group, replication, revision| {
-        replication.manage(group, &order, actor, at, revision)
+pub fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Result<Change, Refusal> {
+    edit(state, &command.group, |group, replication, revision| {
+        replication.manage(group, &command, actor, at, revision)
     })
 }
 
@@ -131,12 +131,12 @@ impl Replication {
     pub fn manage(
         &mut self,
         group: &mut Group,
-        order: &Manage,
+        command: &Manage,
         actor: &str,
         at: Stamp,
         revision: Revision,
     ) -> Result<(), Refusal> {
-        match &order.action {
+        match &command.action {
             Action::Switchover { target } => {
                 self.check_target(group, target)?;
                 self.check_steady(group)?;
@@ -163,7 +163,7 @@ impl Replication {
                 self.pause = Some(Pause {
                     until: Stamp(at.0.saturating_add(*duration_ms)),
                     actor: actor.to_owned(),
-                    reason: order.reason.clone(),
+                    reason: command.reason.clone(),
                 });
             }
             Action::Resume => self.pause = None,

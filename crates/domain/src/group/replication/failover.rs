@@ -33,22 +33,22 @@ pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) 
 }
 
 /// Commits a transition. Once the group is steady again, its operations continue on its primary.
-pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
-    let name = order.group.clone();
-    if let Transition::HandOver { to, cause } = &order.transition {
-        order.check_unchanged(state)?;
+pub fn advance(state: &mut State, at: Stamp, command: Advance) -> Result<Change, Refusal> {
+    let name = command.group.clone();
+    if let Transition::HandOver { to, cause } = &command.transition {
+        command.check_unchanged(state)?;
         return handover::advance(state, at, &name, to, *cause);
     }
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
-    let with_loss = order
+    let with_loss = command
         .unlogged_loss
         .as_ref()
         .map(|loss| Requester { actor: AUTOMATIC.to_owned(), reason: format!("{SHUT_DOWN}; {loss}") });
-    let requester = with_loss.or_else(|| restart_requester(state, &order));
-    let is_promotion = matches!(order.transition, Transition::Open { .. });
-    let has_new_primary = is_promotion || matches!(order.transition, Transition::Adopt { .. });
+    let requester = with_loss.or_else(|| restart_requester(state, &command));
+    let is_promotion = matches!(command.transition, Transition::Open { .. });
+    let has_new_primary = is_promotion || matches!(command.transition, Transition::Adopt { .. });
     let is_planned = is_promotion && follows_clean_shutdown(state, &name);
-    let change = replication::advance(state, at, order)?;
+    let change = replication::advance(state, at, command)?;
     if let Some(requester) = requester {
         set_requester(state, &name, requester);
     }
@@ -89,10 +89,10 @@ fn record_as_switchover(state: &mut State, group: &Name) {
 }
 
 /// If the primary has shut down for a restart, returns the requester of that restart.
-fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
-    let group = state.groups.get(&order.group)?;
+fn restart_requester(state: &State, command: &Advance) -> Option<Requester> {
+    let group = state.groups.get(&command.group)?;
     let has_shut_down =
-        matches!(&order.transition, Transition::Elect(election) if election.shutdown_lsn.is_some());
+        matches!(&command.transition, Transition::Elect(election) if election.shutdown_lsn.is_some());
     let is_restart = has_shut_down
         && state.is_steady(&group.name)
         && config::is_restart_requested(state, group, group.primary_member()?);
@@ -110,12 +110,12 @@ fn set_requester(state: &mut State, group: &Name, requester: Requester) {
 }
 
 /// Carries out an operator's command. A removed member loses its rights, and its join tokens are cancelled.
-pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Result<Change, Refusal> {
-    let action = order.action.clone();
-    let (name, reason) = (order.group.clone(), order.reason.clone());
+pub fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Result<Change, Refusal> {
+    let action = command.action.clone();
+    let (name, reason) = (command.group.clone(), command.reason.clone());
     let change = match state.is_external(&name) {
-        true => handover::manage(state, at, actor, order)?,
-        false => commands::manage(state, at, actor, order)?,
+        true => handover::manage(state, at, actor, command)?,
+        false => commands::manage(state, at, actor, command)?,
     };
     if matches!(action, Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)) {
         let actor = actor.to_owned();

@@ -138,14 +138,14 @@ impl Advance {
 }
 
 /// Commits a transition, unless the group has changed since it was planned.
-pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, Refusal> {
-    order.check_unchanged(state)?;
-    if matches!(order.transition, Transition::AwaitMembers(_)) {
-        let replication = state.replication_of(state.group(&order.group)?).into_owned();
-        state.replication.insert(order.group.clone(), replication);
+pub fn advance(state: &mut State, at: Stamp, command: Advance) -> Result<Change, Refusal> {
+    command.check_unchanged(state)?;
+    if matches!(command.transition, Transition::AwaitMembers(_)) {
+        let replication = state.replication_of(state.group(&command.group)?).into_owned();
+        state.replication.insert(command.group.clone(), replication);
     }
-    edit(state, &order.group, |group, replication, revision| {
-        replication.apply(group, order.transition, at, revision);
+    edit(state, &command.group, |group, replication, revision| {
+        replication.apply(group, command.transition, at, revision);
         Ok(())
     })
 }

@@ -11,13 +11,13 @@
 //! it would mistake a delayed report for a primary that went back in time. During an election, the registry compares
 //! the positions itself.
 
-mod order;
+mod command;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::order::{Order, Requested};
+pub use self::command::{Requested, RevertedCommand};
 use super::Group;
 use super::replication::{Cause, Election, Lsn, Observation, Phase, Transition};
 use crate::backup::wal_archive::{ArchiveRef, LaterArchive};
@@ -119,7 +119,7 @@ pub struct Review {
     pub seen: Option<WalPosition>,
     /// The mark that the leader keeps in memory from now on.
     pub remembered: Option<Mark>,
-    pub order: Option<Order>,
+    pub order: Option<RevertedCommand>,
 }
 
 impl WalPosition {
@@ -226,7 +226,11 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     let all = marks.chain(known.map(|known| known.seen));
     let seen = all.filter(|seen| seen.system_identifier == position.system_identifier).max();
     if let Some(finding) = &report.finding {
-        let order = Order::Detected { group: name, member: group.primary.clone(), finding: finding.clone() };
+        let order = RevertedCommand::Detected {
+            group: name,
+            member: group.primary.clone(),
+            finding: finding.clone(),
+        };
         return Review { seen, remembered, order: (known != Some(finding)).then_some(order) };
     }
     if seen.is_some_and(|seen| position.is_behind(&seen)) {
@@ -238,8 +242,8 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     let stored = state.wal_positions.get(&name).and_then(|record| record.mark.as_ref());
     let is_due = stored != mark.as_ref() && (report.persist || !has_tenants);
     let order = match known {
-        Some(_) => Some(Order::End { group: name, mark: mark.clone() }),
-        None => is_due.then(|| Order::Mark { group: name, mark: mark.clone() }),
+        Some(_) => Some(RevertedCommand::End { group: name, mark: mark.clone() }),
+        None => is_due.then(|| RevertedCommand::Mark { group: name, mark: mark.clone() }),
     };
     Review { seen, remembered: mark, order }
 }
@@ -278,7 +282,7 @@ pub fn found_in_election(
     remembered: Option<&Mark>,
     reports: &Observation,
     transition: &Transition,
-) -> Option<Order> {
+) -> Option<RevertedCommand> {
     let Transition::Promote { candidate, position: lsn, .. } = transition else {
         return None;
     };
@@ -296,7 +300,7 @@ pub fn found_in_election(
     let timeline = report.map_or(seen.timeline, |report| report.timeline);
     let position = WalPosition { timeline, lsn: own, ..seen };
     let finding = Finding { position, seen, source: Source::Registry, later_archives: Vec::new() };
-    Some(Order::Detected { group: group.name.clone(), member: group.primary.clone(), finding })
+    Some(RevertedCommand::Detected { group: group.name.clone(), member: group.primary.clone(), finding })
 }
 
 /// The group's running election, unless an operator has accepted the loss of data for that election.

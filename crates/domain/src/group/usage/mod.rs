@@ -37,13 +37,13 @@ pub(crate) const SIZE_RECENT_S: u64 = 600;
 /// The commands about a tenant's limits and database settings, and about shortages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum UsageCommand {
     SetLimits(Box<limits::Set>),
     ReportShortage(shortage::Report),
     Configure(configure::Start),
 }
 
-impl Order {
+impl UsageCommand {
     pub(crate) fn apply(
         self,
         state: &mut State,
@@ -51,15 +51,17 @@ impl Order {
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
         match self {
-            Order::SetLimits(order) => {
-                let answer = Answer::Tenant(order.update.tenant.clone());
-                Ok((limits::set(state, at, *order)?, answer))
+            UsageCommand::SetLimits(command) => {
+                let answer = Answer::Tenant(command.update.tenant.clone());
+                Ok((limits::set(state, at, *command)?, answer))
             }
-            Order::ReportShortage(report) => Ok((shortage::report(state, report)?, Answer::Done)),
-            Order::Configure(order) => {
-                let answer =
-                    Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
-                Ok((configure::start(state, at, actor, order)?, answer))
+            UsageCommand::ReportShortage(report) => Ok((shortage::report(state, report)?, Answer::Done)),
+            UsageCommand::Configure(command) => {
+                let answer = Answer::Operation {
+                    operation: command.operation.clone(),
+                    tenant: command.tenant.clone(),
+                };
+                Ok((configure::start(state, at, actor, command)?, answer))
             }
         }
     }
@@ -68,18 +70,18 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::ChangeTenant;
         match self {
-            Order::SetLimits(order) => {
-                let requirement = on_tenant(ChangeTenant, &order.update.tenant);
-                Description::new(RELEASE_0_2, "tenant.update", requirement, Effect::Updates(&order.update))
+            UsageCommand::SetLimits(command) => {
+                let requirement = on_tenant(ChangeTenant, &command.update.tenant);
+                Description::new(RELEASE_0_2, "tenant.update", requirement, Effect::Updates(&command.update))
                     .implies(&["tenant.set_limits"])
-                    .detail(move || order.summary())
+                    .detail(move || command.summary())
             }
-            Order::ReportShortage(report) =>
+            UsageCommand::ReportShortage(report) =>
                 Description::new(RELEASE_0_2, "group.shortage", Requirement::Controller, Effect::Plain)
                     .detail(move || report.shortage.as_ref().map_or_else(|| "ended".to_owned(), ToString::to_string)),
-            Order::Configure(order) =>
-                Description::new(RELEASE_0_5, "tenant.update", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .detail(move || order.summary()),
+            UsageCommand::Configure(command) =>
+                Description::new(RELEASE_0_5, "tenant.update", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
+                    .detail(move || command.summary()),
         }
     }
 }

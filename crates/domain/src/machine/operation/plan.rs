@@ -16,7 +16,7 @@ const CLIENTS_NAMED_MAX: usize = 3;
 
 /// An order for an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct StepOrder {
     pub operation: OperationId,
     pub step: u32,
     pub attempt: u32,
@@ -123,11 +123,11 @@ impl std::fmt::Display for Reason {
 }
 
 /// The orders that are open for one agent, at most one for each operation.
-pub fn orders_for(state: &State, agent: &Name) -> Vec<Order> {
+pub fn orders_for(state: &State, agent: &Name) -> Vec<StepOrder> {
     state.begun_operations().filter_map(|operation| order(state, operation, agent)).collect()
 }
 
-fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
+fn order(state: &State, operation: &Operation, agent: &Name) -> Option<StepOrder> {
     let (step, direction) = operation.open_step()?;
     if step.addressee != StepAssignee::Agent(agent.clone()) {
         return None;
@@ -141,7 +141,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         Some(_) => return None,
         None => Stamp(0),
     };
-    Some(Order {
+    Some(StepOrder {
         operation: operation.id.clone(),
         step: operation.cursor as u32,
         attempt: step.attempt,

@@ -108,8 +108,8 @@ pub struct SetLimits {
 }
 
 /// Sets the limits, and starts the operations that now fit. Running operations continue.
-pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Change, Refusal> {
-    let Limits { per_server, per_region } = order.limits;
+pub fn set_limits(state: &mut State, at: Stamp, command: &SetLimits) -> Result<Change, Refusal> {
+    let Limits { per_server, per_region } = command.limits;
     for (field, got, may_be) in
         [("per_server", per_server, Limits::PER_SERVER), ("per_region", per_region, Limits::PER_REGION)]
     {
@@ -119,14 +119,14 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
         }
     }
     let are = state.cluster.operation_limits();
-    if order.instead_of.is_some_and(|read| read != are) {
+    if command.instead_of.is_some_and(|read| read != are) {
         let now = format!("{} per server, {} per region", are.per_server, are.per_region);
         return Err(Refusal::EtagMismatch(now));
     }
-    if order.limits == are {
+    if command.limits == are {
         return Ok(Change::none());
     }
-    state.cluster.limits = Some(order.limits).filter(|limits| *limits != Limits::default());
+    state.cluster.limits = Some(command.limits).filter(|limits| *limits != Limits::default());
     begin_ready(state, at);
     Ok(Change::of(AuditResource::OperationLimits))
 }
@@ -140,8 +140,8 @@ pub struct StartOperation {
 }
 
 /// Starts the operation if it holds its tenant and its server has capacity, ignoring the region's limit.
-pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result<Change, Refusal> {
-    let known = state.operations.get(&order.operation);
+pub fn begin_one(state: &mut State, at: Stamp, command: &StartOperation) -> Result<Change, Refusal> {
+    let known = state.operations.get(&command.operation);
     let Some(operation) = known.filter(|o| o.status == Status::Queued).map(|o| Operation::clone(o)) else {
         return Ok(Change::none());
     };

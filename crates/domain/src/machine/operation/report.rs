@@ -186,10 +186,10 @@ pub struct Timeout {
 }
 
 /// Treats the attempt as a failure that may be retried.
-pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, Refusal> {
-    let mut operation = find(state, &order.operation)?;
+pub fn timeout(state: &mut State, at: Stamp, command: Timeout) -> Result<Change, Refusal> {
+    let mut operation = find(state, &command.operation)?;
     let here = operation.open_step().map(|(step, direction)| (operation.cursor, step.attempt, direction));
-    if here != Some((order.step as usize, order.attempt, order.direction)) {
+    if here != Some((command.step as usize, command.attempt, command.direction)) {
         return Ok(Change::none());
     }
     if switch::is_holding(&operation) {
@@ -275,14 +275,14 @@ pub struct Cancel {
 
 /// Undoes the operation's steps. For a stuck operation, tries the undo again. An offboarding that has begun to delete
 /// data cannot be cancelled.
-pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Refusal> {
-    let mut operation = find(state, &order.operation)?;
+pub fn cancel(state: &mut State, at: Stamp, command: Cancel) -> Result<Change, Refusal> {
+    let mut operation = find(state, &command.operation)?;
     if operation.has_ended() {
         return Err(Refusal::OperationEnded(operation.id));
     }
     if operation.status == Status::Queued {
         operation.reason = CANCELLED.to_owned();
-        operation.detail = clip_line(&order.reason);
+        operation.detail = clip_line(&command.reason);
         end(state, at, &mut operation, Status::Undone);
         return Ok(store(state, at, operation));
     }
@@ -297,7 +297,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
         return Ok(Change::none());
     }
     operation.reason = CANCELLED.to_owned();
-    operation.detail = clip_line(&order.reason);
+    operation.detail = clip_line(&command.reason);
     begin_undo(state, at, &mut operation)?;
     Ok(store(state, at, operation))
 }
@@ -339,8 +339,8 @@ pub struct Retry {
 }
 
 /// Reopens a stuck operation's current step, in the same direction and with a fresh set of attempts.
-pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refusal> {
-    let mut operation = find(state, &order.operation)?;
+pub fn retry(state: &mut State, at: Stamp, command: Retry) -> Result<Change, Refusal> {
+    let mut operation = find(state, &command.operation)?;
     if operation.has_ended() {
         return Err(Refusal::OperationEnded(operation.id));
     }

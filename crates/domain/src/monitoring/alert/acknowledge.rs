@@ -41,10 +41,10 @@ pub const NOTE_BYTES_MAX: usize = 200;
 const TEST_SUBJECT: &str = "alerts";
 
 /// Sets or withdraws an acknowledgement. Refuses an alert that is resolved.
-pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -> Result<Change, Refusal> {
-    check(&order.note)?;
-    let known = state.alerts.get(&order.alert);
-    let mut alert = known.ok_or_else(|| Refusal::AlertNotFound(order.alert.to_string()))?.clone();
+pub fn acknowledge(state: &mut State, at: Stamp, by: &str, command: Acknowledge) -> Result<Change, Refusal> {
+    check(&command.note)?;
+    let known = state.alerts.get(&command.alert);
+    let mut alert = known.ok_or_else(|| Refusal::AlertNotFound(command.alert.to_string()))?.clone();
     if !alert.is_open() {
         // This refusal means that the alert is resolved and needs no acknowledgement.
         return Err(Refusal::WrongState {
@@ -54,22 +54,22 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
             next: "nothing is left to look after".to_owned(),
         });
     }
-    let is_same = |known: &AlertAcknowledgement| known.by == by && known.note == order.note;
-    match (&alert.acknowledged, order.undo) {
+    let is_same = |known: &AlertAcknowledgement| known.by == by && known.note == command.note;
+    match (&alert.acknowledged, command.undo) {
         (None, true) => return Ok(Change::none()),
         (Some(known), false) if is_same(known) => return Ok(Change::none()),
         _ => {}
     }
     alert.acknowledged =
-        (!order.undo).then(|| AlertAcknowledgement { by: by.to_owned(), at, note: order.note });
+        (!command.undo).then(|| AlertAcknowledgement { by: by.to_owned(), at, note: command.note });
     alert.modified = state.revision.next();
-    state.alerts.insert(order.alert.clone(), alert);
-    Ok(Change::of(AuditResource::Alert(order.alert)))
+    state.alerts.insert(command.alert.clone(), alert);
+    Ok(Change::of(AuditResource::Alert(command.alert)))
 }
 
 /// Raises the test alert. Refuses if one is already open.
-pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, AlertId), Refusal> {
-    check(&order.note)?;
+pub fn test(state: &mut State, at: Stamp, command: TestAlert) -> Result<(Change, AlertId), Refusal> {
+    check(&command.note)?;
     let id = id(Kind::Test, TEST_SUBJECT);
     if state.alerts.get(&id).is_some_and(super::Alert::is_open) {
         // Released wording. Users see: "the test … is still open; it resolves within a minute".
@@ -85,7 +85,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
             kind: Kind::Test,
             subject: TEST_SUBJECT.to_owned(),
             count: 1,
-            detail: order.note,
+            detail: command.note,
         },
     );
     Ok((Change::of(AuditResource::Alert(id.clone())), id))

@@ -89,9 +89,9 @@ impl ReportAlerts {
 
 /// Raises and resolves alerts. A repeated alert changes nothing, and a changed detail updates the open alert. An alert
 /// that has become worse is sent to the webhook again, and loses its acknowledgement.
-pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Change, Refusal> {
+pub fn report(state: &mut State, at: Stamp, command: ReportAlerts) -> Result<Change, Refusal> {
     let open = state.alerts.values().filter(|alert| alert.is_open()).count();
-    for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
+    for (field, got) in [("raised", open + command.raised.len()), ("resolved", command.resolved.len())] {
         if got > 2 * OPEN_MAX {
             let max = 2 * OPEN_MAX;
             // For `raised`, `got` is the number of open alerts plus the number of alerts that the report raises. For
@@ -100,7 +100,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
         }
     }
     let mut happened = false;
-    for id in order.resolved {
+    for id in command.resolved {
         let Some(mut alert) = state.alerts.get(&id).filter(|alert| alert.is_open()).cloned() else {
             continue;
         };
@@ -110,7 +110,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
         state.alerts.insert(id, alert);
         happened = true;
     }
-    for raised in order.raised {
+    for raised in command.raised {
         happened |= raise(state, at, raised);
     }
     forget_oldest(state);
@@ -222,14 +222,14 @@ pub struct MarkDelivered {
 }
 
 /// Advances the delivered revision. It never decreases, and may not exceed the current revision.
-pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
-    if order.through > state.revision {
-        let why = format!("is {}; the State is at {}", order.through, state.revision);
+pub fn mark_delivered(state: &mut State, command: MarkDelivered) -> Result<Change, Refusal> {
+    if command.through > state.revision {
+        let why = format!("is {}; the State is at {}", command.through, state.revision);
         return Err(Refusal::field("through", why));
     }
-    if state.alerts_delivered.is_some_and(|delivered_through| delivered_through >= order.through) {
+    if state.alerts_delivered.is_some_and(|delivered_through| delivered_through >= command.through) {
         return Ok(Change::none());
     }
-    state.alerts_delivered = Some(order.through);
+    state.alerts_delivered = Some(command.through);
     Ok(Change::of(AuditResource::Alerts))
 }

@@ -510,9 +510,9 @@ pub fn delta(
     }
     let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
     memory.last_reported.retain(|id, _| is_reported(id));
-    let order =
+    let command =
         ReportAlerts { raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(), resolved };
-    (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
+    (!command.raised.is_empty() || !command.resolved.is_empty()).then_some(command)
 }
 
 impl AlertHistory {

@@ -113,19 +113,19 @@ pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option
 /// recorded in `plan` at once.
 pub(crate) fn begin(
     state: &State,
-    order: &move_tenant::Start,
+    command: &move_tenant::Start,
     options: Options,
     from: &Name,
     to: &Name,
 ) -> Result<Box<Online>, Refusal> {
     options.check()?;
     let mut online = Online::new(options);
-    online.offline_pause_ms = offline_pause_ms(state, &order.tenant, order.measured_bytes);
+    online.offline_pause_ms = offline_pause_ms(state, &command.tenant, command.measured_bytes);
     let obstacles = obstacles(state, from, to);
     if !options.offline && !obstacles.is_empty() {
         online.plan = Some(Plan { obstacles, ..Plan::default() });
     }
-    match online.objection(state, &order.tenant) {
+    match online.objection(state, &command.tenant) {
         Some(objection) => Err(Refusal::field(objection.field, objection.why)),
         None => Ok(online),
     }
@@ -136,19 +136,19 @@ pub(crate) fn start(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: move_tenant::Start,
+    command: move_tenant::Start,
 ) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
+    let tenant = state.tenant(&command.tenant)?;
     let from = tenant.placement.group.clone();
     let to =
-        move_tenant::choose_target(state, tenant, order.to.as_ref(), Options::or_offline(order.options))?;
-    let online = begin(state, &order, order.options.unwrap_or_default(), &from, &to)?;
+        move_tenant::choose_target(state, tenant, command.to.as_ref(), Options::or_offline(command.options))?;
+    let online = begin(state, &command, command.options.unwrap_or_default(), &from, &to)?;
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::PlanMove,
-        tenant: order.tenant,
+        tenant: command.tenant,
         steps: vec![(Goal::PlanMove, Executor::PrimaryOf(from.clone()))],
-        task: Task::PlanMove(PlanMove { from, to, online, accept_differences: order.accept_differences }),
+        task: Task::PlanMove(PlanMove { from, to, online, accept_differences: command.accept_differences }),
         turn: SchedulingOptions::default(),
     };
     task::start(state, at, actor, new)

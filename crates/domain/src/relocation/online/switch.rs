@@ -117,23 +117,23 @@ fn check_comparison(state: &State, at: Stamp, operation: &Operation, order: &Req
     }
 }
 
-/// Returns the operation that is named in `order`. Refuses unless `order` is for that operation's current attempt at
-/// `follow_changes`.
-pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, Refusal> {
+/// Returns the operation that is named in `command`. Refuses unless `command` is for that operation's current attempt
+/// at `follow_changes`.
+pub fn followed<'a>(state: &'a State, command: &SetHold) -> Result<&'a Operation, Refusal> {
     let is_open = |operation: &&Operation| {
         let Some((step, Direction::Forward)) = operation.open_step() else {
             return false;
         };
         step.goal == Goal::FollowChanges
-            && step.addressee == StepAssignee::Agent(order.agent.clone())
-            && (operation.cursor, step.attempt) == (order.step as usize, order.attempt)
-            && operation.group(state).is_ok_and(|group| group.epoch == order.epoch)
+            && step.addressee == StepAssignee::Agent(command.agent.clone())
+            && (operation.cursor, step.attempt) == (command.step as usize, command.attempt)
+            && operation.group(state).is_ok_and(|group| group.epoch == command.epoch)
     };
-    let known = state.operations.get(&order.operation).map(|known| &**known);
+    let known = state.operations.get(&command.operation).map(|known| &**known);
     known.filter(is_open).ok_or_else(|| {
         Refusal::Fenced(format!(
             "attempt {} at follow_changes of operation {} is not open for this agent",
-            order.attempt, order.operation
+            command.attempt, command.operation
         ))
     })
 }
@@ -148,21 +148,21 @@ pub fn changes_hold(state: &State, operation: &Operation, hold: bool, now: Stamp
     }
 }
 
-pub(crate) fn set_hold(state: &mut State, at: Stamp, order: &SetHold) -> Result<Change, Refusal> {
-    let mut operation = followed(state, order)?.clone();
-    if !changes_hold(state, &operation, order.hold, at) {
+pub(crate) fn set_hold(state: &mut State, at: Stamp, command: &SetHold) -> Result<Change, Refusal> {
+    let mut operation = followed(state, command)?.clone();
+    if !changes_hold(state, &operation, command.hold, at) {
         return Ok(Change::none());
     }
     let target = super::groups(&operation).and_then(|(_, to)| state.groups.get(to));
     let first = Hold {
-        attempt: order.attempt,
+        attempt: command.attempt,
         since: at,
         renewed: None,
         target_epoch: target.map(|group| group.epoch).unwrap_or_default(),
     };
     let hold = Hold { renewed: Some(at), ..hold_of(&operation).unwrap_or(first) };
     if let Some(online) = super::of_mut(&mut operation) {
-        online.hold = order.hold.then_some(hold);
+        online.hold = command.hold.then_some(hold);
     }
     Ok(operation::store(state, at, operation))
 }

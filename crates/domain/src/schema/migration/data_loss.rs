@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::migrate::{Migrate, Repair};
 use super::rollout::{self, Rollout, Stage};
-use super::{Order, versions};
+use super::{MigrationCommand, versions};
 use crate::cluster::version::RELEASE_0_5;
 use crate::consequence::{Consequence, Kind, some_names};
 use crate::ids::TenantId;
@@ -46,33 +46,33 @@ pub fn is_enforced(state: &State) -> bool {
     state.cluster.version >= RELEASE_0_5
 }
 
-impl Order {
+impl MigrationCommand {
     /// Lets the migrations of this order drop values.
     pub fn accept_data_loss(&mut self) {
         match self {
-            Order::Migrate(order) => order.accept_data_loss = true,
-            Order::StartRollout(order) => order.accept_data_loss = true,
-            Order::ExecRollout(order) => order.start.accept_data_loss = true,
-            Order::ManageRollout(order) => order.accept_data_loss = order.action.migrates(),
+            MigrationCommand::Migrate(command) => command.accept_data_loss = true,
+            MigrationCommand::StartRollout(command) => command.accept_data_loss = true,
+            MigrationCommand::ExecRollout(command) => command.start.accept_data_loss = true,
+            MigrationCommand::ManageRollout(command) => command.accept_data_loss = command.action.migrates(),
             _ => {}
         }
     }
 }
 
 impl Plan {
-    /// The migrations of `order` for which no loss has been accepted. `None` if there are none, or if the order would be
-    /// refused.
-    pub fn of(state: &State, order: &Order) -> Option<Plan> {
-        let runs_files = match order {
-            Order::Migrate(order) => matches!(order.repair, None | Some(Repair::Retry)),
-            Order::ManageRollout(order) => order.action.migrates(),
-            _ => matches!(order, Order::StartRollout(_) | Order::ExecRollout(_)),
+    /// The migrations of `command` for which no loss has been accepted. `None` if there are none, or if the command
+    /// would be refused.
+    pub fn of(state: &State, command: &MigrationCommand) -> Option<Plan> {
+        let runs_files = match command {
+            MigrationCommand::Migrate(command) => matches!(command.repair, None | Some(Repair::Retry)),
+            MigrationCommand::ManageRollout(command) => command.action.migrates(),
+            _ => matches!(command, MigrationCommand::StartRollout(_) | MigrationCommand::ExecRollout(_)),
         };
         if !runs_files {
             return None;
         }
         let mut after = state.clone();
-        let (_, answer) = super::apply(&mut after, state.clock, "", order.clone()).ok()?;
+        let (_, answer) = super::apply(&mut after, state.clock, "", command.clone()).ok()?;
         let (channel, is_down, mut tenants) = match answer {
             Answer::Operation { operation, tenant } => {
                 let (tenant, task) =
@@ -148,14 +148,16 @@ pub fn of_unbuilt(plan: &Plan) -> Consequence {
 
 /// What a dry run says about the tenants that an order would retry after their migrations have found values. Their
 /// files may have been corrected since.
-pub fn of_stopped(state: &State, order: &Order) -> Option<Consequence> {
-    let paused = match order {
-        Order::ManageRollout(rollout::Manage {
+pub fn of_stopped(state: &State, command: &MigrationCommand) -> Option<Consequence> {
+    let paused = match command {
+        MigrationCommand::ManageRollout(rollout::Manage {
             rollout: name,
             action: rollout::Action::Resume { skip_failed: false, .. },
             ..
         }) => rollout::find(state, name).ok()?,
-        Order::ExecRollout(exec) if !exec.skip_failed => rollout::open(state, &exec.start.channel)?,
+        MigrationCommand::ExecRollout(exec) if !exec.skip_failed => {
+            rollout::open(state, &exec.start.channel)?
+        }
         _ => return None,
     };
     let has_stopped = |tenant: &Tenant| {

@@ -107,15 +107,15 @@ pub struct Start {
     pub operation: OperationId,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let is_running = |open: &Operation| open.kind == Kind::CheckDrift && open.tenant == order.tenant;
-    if !state.migrations.drift_requests.contains(&order.tenant) || state.open_operations().any(is_running) {
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let is_running = |open: &Operation| open.kind == Kind::CheckDrift && open.tenant == command.tenant;
+    if !state.migrations.drift_requests.contains(&command.tenant) || state.open_operations().any(is_running) {
         return Ok(Change::none());
     }
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::CheckDrift,
-        tenant: order.tenant.clone(),
+        tenant: command.tenant.clone(),
         task: Task::CheckDrift(CheckDrift::default()),
         steps: vec![(Goal::CheckDrift, Executor::Primary)],
         turn: SchedulingOptions { queue: true, priority: Priority::Background },
@@ -128,8 +128,8 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         }
         Err(refusal @ Refusal::QueueFull { .. }) => Err(refusal),
         Err(refusal) => {
-            record(state, at, &order.tenant, Err(&refusal.to_string()));
-            Ok(Change::tenant(&order.tenant))
+            record(state, at, &command.tenant, Err(&refusal.to_string()));
+            Ok(Change::tenant(&command.tenant))
         }
     }
 }

@@ -345,22 +345,22 @@ pub struct Pin {
     pub unpin: bool,
 }
 
-pub(super) fn pin(state: &mut State, at: Stamp, order: &Pin) -> Result<Change, Refusal> {
-    let tenant = state.tenant(&order.tenant)?;
+pub(super) fn pin(state: &mut State, at: Stamp, command: &Pin) -> Result<Change, Refusal> {
+    let tenant = state.tenant(&command.tenant)?;
     if !is_in_use(tenant) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be pinned or unpinned"));
     }
     let name = &tenant.schema.channel;
-    let version = match order.version.as_str() {
-        _ if order.unpin => 0,
+    let version = match command.version.as_str() {
+        _ if command.unpin => 0,
         "" => tenant.schema.applied,
         text => version_names::resolve(state, name, versions::pushed(state, name)?, text)?,
     };
-    if version == 0 && !order.unpin {
+    if version == 0 && !command.unpin {
         return Err(Refusal::field("version", "a tenant can be pinned at version 1 or later"));
     }
     let migration = state.holder(&tenant.id).filter(|holder| holder.kind == Kind::Migrate);
-    if let Some(migration) = migration.filter(|_| !order.unpin) {
+    if let Some(migration) = migration.filter(|_| !command.unpin) {
         return Err(Refusal::OperationInProgress {
             tenant: tenant.id.clone(),
             operation: migration.id.clone(),
@@ -369,7 +369,7 @@ pub(super) fn pin(state: &mut State, at: Stamp, order: &Pin) -> Result<Change, R
     if tenant.schema.target == version {
         return Ok(Change::none());
     }
-    state.edit_tenant(&order.tenant, at, |tenant| {
+    state.edit_tenant(&command.tenant, at, |tenant| {
         tenant.schema.target = version;
         Ok(())
     })

@@ -76,7 +76,7 @@ pub struct HalfApplied {
 /// The commands of this module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum MigrationCommand {
     Migrate(migrate::Request),
     Pin(migrate::Pin),
     ChangeChannel(change_channel::Request),
@@ -92,28 +92,28 @@ pub enum Order {
     DeleteChannel(crate::values::Name),
 }
 
-impl Order {
+impl MigrationCommand {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, CreateTenant, ExportTenant, PushSchema};
         match self {
-            Order::Migrate(order) => {
-                let effect = Effect::Migrates(order);
-                Description::new(RELEASE_0_1, "tenant.migrate", on_tenant(ChangeTenant, &order.tenant), effect)
-                    .since_if(RELEASE_0_5, order.accept_data_loss)
-                    .detail(move || order.summary())
+            MigrationCommand::Migrate(command) => {
+                let effect = Effect::Migrates(command);
+                Description::new(RELEASE_0_1, "tenant.migrate", on_tenant(ChangeTenant, &command.tenant), effect)
+                    .since_if(RELEASE_0_5, command.accept_data_loss)
+                    .detail(move || command.summary())
             }
-            Order::Pin(order) if order.unpin =>
-                Description::new(RELEASE_0_1, "tenant.unpin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain),
-            Order::Pin(order) =>
-                Description::new(RELEASE_0_1, "tenant.pin", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .detail(move || order.version.clone()),
-            Order::ChangeChannel(order) => {
-                let effect = Effect::JoinsChannel(&order.channel);
-                Description::new(RELEASE_0_2, "tenant.set_channel", on_tenant(ChangeTenant, &order.tenant), effect)
-                    .detail(move || format!("to {}", order.channel))
+            MigrationCommand::Pin(command) if command.unpin =>
+                Description::new(RELEASE_0_1, "tenant.unpin", on_tenant(ChangeTenant, &command.tenant), Effect::Plain),
+            MigrationCommand::Pin(command) =>
+                Description::new(RELEASE_0_1, "tenant.pin", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
+                    .detail(move || command.version.clone()),
+            MigrationCommand::ChangeChannel(command) => {
+                let effect = Effect::JoinsChannel(&command.channel);
+                Description::new(RELEASE_0_2, "tenant.set_channel", on_tenant(ChangeTenant, &command.tenant), effect)
+                    .detail(move || format!("to {}", command.channel))
             }
-            Order::RequestDriftChecks(request) => {
+            MigrationCommand::RequestDriftChecks(request) => {
                 let (requirement, effect) = match request {
                     drift::Request::Tenant(tenant) => (on_tenant(ChangeTenant, tenant), Effect::Plain),
                     drift::Request::Channel(channel) => (on_fleet(ChangeTenant), Effect::Channel(channel)),
@@ -121,49 +121,49 @@ impl Order {
                 };
                 Description::new(RELEASE_0_1, "schema.request_drift_check", requirement, effect)
             }
-            Order::StartDriftCheck(_) =>
+            MigrationCommand::StartDriftCheck(_) =>
                 Description::new(RELEASE_0_1, "schema.check_drift", Requirement::Controller, Effect::Plain),
-            Order::StartRollout(order) =>
-                Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(order))
-                    .since_if(RELEASE_0_5, order.watch.is_some())
+            MigrationCommand::StartRollout(command) =>
+                Description::new(RELEASE_0_1, "rollout.start", on_fleet(ChangeTenant), Effect::StartsRollout(command))
+                    .since_if(RELEASE_0_5, command.watch.is_some())
                     .implies(&["tenant.migrate"])
-                    .since_if(RELEASE_0_5, order.accept_data_loss)
-                    .detail(move || order.summary()),
-            Order::ManageRollout(order) => {
-                let name = order.action.audit_name();
-                Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(order))
-                    .since_if(RELEASE_0_5, !order.reason.is_empty())
+                    .since_if(RELEASE_0_5, command.accept_data_loss)
+                    .detail(move || command.summary()),
+            MigrationCommand::ManageRollout(command) => {
+                let name = command.action.audit_name();
+                Description::new(RELEASE_0_1, name, on_fleet(ChangeTenant), Effect::ManagesRollout(command))
+                    .since_if(RELEASE_0_5, !command.reason.is_empty())
                     .checked_as(name)
-                    .since_if(RELEASE_0_5, order.accept_data_loss)
-                    .implies_if(&["tenant.migrate"], order.action.migrates())
+                    .since_if(RELEASE_0_5, command.accept_data_loss)
+                    .implies_if(&["tenant.migrate"], command.action.migrates())
             }
-            Order::AdvanceRollout(order) => {
-                let (name, detail) = order.summary();
+            MigrationCommand::AdvanceRollout(command) => {
+                let (name, detail) = command.summary();
                 Description::new(RELEASE_0_1, name, Requirement::Controller, Effect::Plain)
                     .detail(move || detail)
             }
-            Order::BuildTemplate(order) =>
+            MigrationCommand::BuildTemplate(command) =>
                 Description::new(RELEASE_0_2, "rollout.build_template", on_fleet(ExportTenant), Effect::Plain)
-                    .detail(move || order.summary()),
-            Order::ExecRollout(order) =>
-                Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
-                    .since_if(RELEASE_0_5, order.start.watch.is_some())
+                    .detail(move || command.summary()),
+            MigrationCommand::ExecRollout(command) =>
+                Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&command.start))
+                    .since_if(RELEASE_0_5, command.start.watch.is_some())
                     .implies(&["tenant.migrate", "tenant.export"])
-                    .since_if(RELEASE_0_5, order.start.accept_data_loss)
-                    .detail(move || order.start.summary()),
+                    .since_if(RELEASE_0_5, command.start.accept_data_loss)
+                    .detail(move || command.start.summary()),
             // Policies treat a trial as a separate action. A trial changes no tenant, and must not use up the
             // approval for the real push or import that follows.
-            Order::TryPush(order) =>
-                Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
+            MigrationCommand::TryPush(command) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&command.push.channel))
                     .checked_as("schema.try")
-                    .since_if(RELEASE_0_5, order.push.sets_new_tenants_at_once())
-                    .detail(move || format!("{}: {}", order.push.channel, order.push.summary())),
-            Order::TryImport(order) =>
-                Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&order.create))
-                    .accepting(order.load.accept_differences)
+                    .since_if(RELEASE_0_5, command.push.sets_new_tenants_at_once())
+                    .detail(move || format!("{}: {}", command.push.channel, command.push.summary())),
+            MigrationCommand::TryImport(command) =>
+                Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&command.create))
+                    .accepting(command.load.accept_differences)
                     .checked_as("schema.try")
-                    .detail(move || format!("{}: an import", order.create.channel)),
-            Order::DeleteChannel(_) =>
+                    .detail(move || format!("{}: an import", command.create.channel)),
+            MigrationCommand::DeleteChannel(_) =>
                 Description::new(RELEASE_0_3, "schema.delete", on_fleet(PushSchema), Effect::Plain),
         }
     }
@@ -173,52 +173,60 @@ pub(crate) fn apply(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: Order,
+    command: MigrationCommand,
 ) -> Result<(Change, Answer), Refusal> {
-    match order {
-        Order::Migrate(order) => {
+    match command {
+        MigrationCommand::Migrate(command) => {
             let answer =
-                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
-            Ok((migrate::request(state, at, actor, order)?, answer))
+                Answer::Operation { operation: command.operation.clone(), tenant: command.tenant.clone() };
+            Ok((migrate::request(state, at, actor, command)?, answer))
         }
-        Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
-        Order::ChangeChannel(order) => {
+        MigrationCommand::Pin(command) => {
+            Ok((migrate::pin(state, at, &command)?, Answer::Tenant(command.tenant)))
+        }
+        MigrationCommand::ChangeChannel(command) => {
             let answer =
-                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
-            Ok((change_channel::request(state, at, actor, order)?, answer))
+                Answer::Operation { operation: command.operation.clone(), tenant: command.tenant.clone() };
+            Ok((change_channel::request(state, at, actor, command)?, answer))
         }
-        Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
-        Order::StartDriftCheck(order) => Ok((drift::start(state, at, actor, order)?, Answer::Done)),
-        Order::BuildTemplate(order) => {
-            let answer = onboarding_of(&order.create);
-            Ok((build_template::build(state, at, actor, *order)?, answer))
+        MigrationCommand::RequestDriftChecks(command) => Ok((drift::request(state, &command)?, Answer::Done)),
+        MigrationCommand::StartDriftCheck(command) => {
+            Ok((drift::start(state, at, actor, command)?, Answer::Done))
         }
-        Order::TryPush(order) => {
-            let answer = onboarding_of(&order.create);
-            Ok((trial::try_push(state, at, actor, *order)?, answer))
+        MigrationCommand::BuildTemplate(command) => {
+            let answer = onboarding_of(&command.create);
+            Ok((build_template::build(state, at, actor, *command)?, answer))
         }
-        Order::TryImport(order) => {
-            let answer = onboarding_of(&order.create);
-            Ok((trial::try_import(state, at, actor, *order)?, answer))
+        MigrationCommand::TryPush(command) => {
+            let answer = onboarding_of(&command.create);
+            Ok((trial::try_push(state, at, actor, *command)?, answer))
         }
-        Order::DeleteChannel(name) => Ok((crate::schema::delete::delete(state, at, &name)?, Answer::Done)),
-        Order::ExecRollout(order) => {
-            let accepts = order.start.accept_data_loss;
-            let (change, id) = rollout::exec(state, at, actor, *order)?;
+        MigrationCommand::TryImport(command) => {
+            let answer = onboarding_of(&command.create);
+            Ok((trial::try_import(state, at, actor, *command)?, answer))
+        }
+        MigrationCommand::DeleteChannel(name) => {
+            Ok((crate::schema::delete::delete(state, at, &name)?, Answer::Done))
+        }
+        MigrationCommand::ExecRollout(command) => {
+            let accepts = command.start.accept_data_loss;
+            let (change, id) = rollout::exec(state, at, actor, *command)?;
             Ok((change, rollout_answer(state, id, accepts)))
         }
-        Order::StartRollout(order) => {
-            code_migrations::refuse_exec(state, &order.channel)?;
-            let (id, accepts) = (order.id.clone(), order.accept_data_loss);
-            let change = rollout::start(state, at, actor, *order)?;
+        MigrationCommand::StartRollout(command) => {
+            code_migrations::refuse_exec(state, &command.channel)?;
+            let (id, accepts) = (command.id.clone(), command.accept_data_loss);
+            let change = rollout::start(state, at, actor, *command)?;
             Ok((change, rollout_answer(state, id, accepts)))
         }
-        Order::ManageRollout(order) => {
-            let id = rollout::find(state, &order.rollout)?.id.clone();
-            let change = rollout::manage(state, at, actor, &id, order.action, &order.reason)?;
-            Ok((change, rollout_answer(state, id, order.accept_data_loss)))
+        MigrationCommand::ManageRollout(command) => {
+            let id = rollout::find(state, &command.rollout)?.id.clone();
+            let change = rollout::manage(state, at, actor, &id, command.action, &command.reason)?;
+            Ok((change, rollout_answer(state, id, command.accept_data_loss)))
         }
-        Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
+        MigrationCommand::AdvanceRollout(command) => {
+            Ok((rollout::advance(state, at, command)?, Answer::Done))
+        }
     }
 }
 

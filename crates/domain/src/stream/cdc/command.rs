@@ -25,7 +25,7 @@ use crate::values::Name;
 /// The commands about streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum CdcCommand {
     Create(Box<Spec>),
     Manage(Manage),
     Report(Report),
@@ -53,14 +53,14 @@ pub enum Action {
     Delete,
 }
 
-impl Order {
+impl CdcCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
         match self {
-            Order::Create(spec) => create(state, at, actor, *spec),
-            Order::Manage(order) => manage(state, order),
-            Order::Report(order) => Ok(report::apply(state, at, order)),
-            Order::Edit(order) => edit::apply(state, *order),
-            Order::Expire => Ok(last_event::expire(state, at)),
+            CdcCommand::Create(spec) => create(state, at, actor, *spec),
+            CdcCommand::Manage(command) => manage(state, command),
+            CdcCommand::Report(command) => Ok(report::apply(state, at, command)),
+            CdcCommand::Edit(command) => edit::apply(state, *command),
+            CdcCommand::Expire => Ok(last_event::expire(state, at)),
         }
     }
 
@@ -68,34 +68,34 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, ExportTenant};
         match self {
-            Order::Create(spec) => {
+            CdcCommand::Create(spec) => {
                 let requirement = Requirement::Action(ExportTenant, spec.source.tenant());
                 Description::new(RELEASE_0_2, "cdc.create", requirement, Effect::CreatesStream(spec))
                     .implies(&["tenant.export"])
                     .detail(move || spec.summary())
             }
-            Order::Edit(order) => {
-                let requirement = Requirement::Action(ExportTenant, order.spec.source.tenant());
-                Description::new(RELEASE_0_3, "cdc.update", requirement, Effect::EditsStream(&order.spec))
+            CdcCommand::Edit(command) => {
+                let requirement = Requirement::Action(ExportTenant, command.spec.source.tenant());
+                Description::new(RELEASE_0_3, "cdc.update", requirement, Effect::EditsStream(&command.spec))
                     .implies(&["cdc.create", "tenant.export"])
-                    .detail(move || order.spec.summary())
+                    .detail(move || command.spec.summary())
             }
-            Order::Expire =>
+            CdcCommand::Expire =>
                 Description::new(RELEASE_0_3, "cdc.expire", Requirement::Controller, Effect::Plain)
                     .detail(|| "last events that were not sent in time".to_owned()),
-            Order::Manage(order) => {
-                let name = match order.action {
+            CdcCommand::Manage(command) => {
+                let name = match command.action {
                     Action::Pause => "cdc.pause",
                     Action::Resume => "cdc.resume",
                     Action::Resnapshot => "cdc.resnapshot",
                     Action::Delete => "cdc.delete",
                 };
-                let requirement = Requirement::Action(ChangeTenant, order.tenant.as_ref());
-                Description::new(RELEASE_0_2, name, requirement, Effect::Stream(&order.stream))
+                let requirement = Requirement::Action(ChangeTenant, command.tenant.as_ref());
+                Description::new(RELEASE_0_2, name, requirement, Effect::Stream(&command.stream))
             }
-            Order::Report(order) =>
-                Description::new(RELEASE_0_2, "cdc.report", Requirement::Agent(&order.agent), Effect::Plain)
-                    .detail(move || order.summary()),
+            CdcCommand::Report(command) =>
+                Description::new(RELEASE_0_2, "cdc.report", Requirement::Agent(&command.agent), Effect::Plain)
+                    .detail(move || command.summary()),
         }
     }
 }
@@ -269,19 +269,19 @@ fn check_tenants(state: &State, spec: &Spec, tenants: &[&Tenant]) -> Result<(), 
     Ok(())
 }
 
-fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
-    if order.action == Action::Delete {
-        crate::tenant::lineage::remember_sinks(state, |stream| stream.definition == order.stream);
+fn manage(state: &mut State, command: Manage) -> Result<Change, Refusal> {
+    if command.action == Action::Delete {
+        crate::tenant::lineage::remember_sinks(state, |stream| stream.definition == command.stream);
     }
-    let (cdc, id) = (&mut state.cdc, &order.stream);
+    let (cdc, id) = (&mut state.cdc, &command.stream);
     let is_known = cdc.definitions.contains_key(id) || cdc.streams.contains_key(id);
-    if !is_known || cdc.tenant_of(id) != order.tenant.as_ref() {
+    if !is_known || cdc.tenant_of(id) != command.tenant.as_ref() {
         return Err(Refusal::StreamNotFound(id.to_string()));
     }
     let parent = cdc.streams.get(id).map(|stream| stream.definition.clone());
     let parent = parent.filter(|parent| parent != id);
     let is_parent_paused = |parent: &StreamId| cdc.definitions.get(parent).is_some_and(|known| known.paused);
-    match (order.action, parent) {
+    match (command.action, parent) {
         (Action::Delete, Some(parent)) => {
             let why = format!("{id} belongs to the channel's stream {parent}; pause it, or remove {parent}");
             return Err(Refusal::field("stream", why));
@@ -300,13 +300,13 @@ fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
                 Some(definition) => Some(&mut Arc::make_mut(definition).paused),
                 None => cdc.streams.get_mut(id).map(|stream| &mut stream.paused),
             };
-            let paused = order.action == Action::Pause;
+            let paused = command.action == Action::Pause;
             if flag.is_some_and(|flag| std::mem::replace(flag, paused) == paused) {
                 return Ok(Change::none());
             }
         }
     }
-    Ok(change_of(id, order.tenant))
+    Ok(change_of(id, command.tenant))
 }
 
 pub(super) fn change_of(id: &StreamId, tenant: Option<TenantId>) -> Change {

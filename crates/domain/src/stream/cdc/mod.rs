@@ -20,7 +20,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-pub use command::Order;
+pub use command::CdcCommand;
 
 use crate::cluster::version;
 use crate::digest;

@@ -102,7 +102,7 @@ pub struct Spec {
 /// The commands of this module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum WebhookCommand {
     /// Adds and removes allowed hosts. The rules must already be normalised.
     ChangeAllowedHosts {
         add: Vec<String>,
@@ -185,24 +185,26 @@ impl Webhook {
     }
 }
 
-impl Order {
+impl WebhookCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
         let changed = |name: &Name| Change::of(AuditResource::Webhook(name.clone()));
         match self {
-            Order::ChangeAllowedHosts { add, remove } => match state.allowed_hosts.change(&add, &remove) {
-                Ok(true) => Ok(Change::of(AuditResource::AllowedHosts)),
-                Ok(false) => Ok(Change::none()),
-                Err((field, why)) => Err(Refusal::field(field, why)),
-            },
-            Order::Create(spec) => {
+            WebhookCommand::ChangeAllowedHosts { add, remove } => {
+                match state.allowed_hosts.change(&add, &remove) {
+                    Ok(true) => Ok(Change::of(AuditResource::AllowedHosts)),
+                    Ok(false) => Ok(Change::none()),
+                    Err((field, why)) => Err(Refusal::field(field, why)),
+                }
+            }
+            WebhookCommand::Create(spec) => {
                 let change = changed(&spec.name);
                 create(state, at, actor, *spec).map(|()| change)
             }
-            Order::Update(update) => {
+            WebhookCommand::Update(update) => {
                 let change = changed(&update.name);
                 update.apply(state, at, actor).map(|()| change)
             }
-            Order::Remove(name) => {
+            WebhookCommand::Remove(name) => {
                 owned(state, actor, &name)?;
                 state.webhooks.hooks.remove(&name);
                 if state.webhooks.is_empty() {
@@ -210,8 +212,8 @@ impl Order {
                 }
                 Ok(changed(&name))
             }
-            Order::Test(name) => owned(state, actor, &name).map(|_| changed(&name)),
-            Order::Replay { name, since } => {
+            WebhookCommand::Test(name) => owned(state, actor, &name).map(|_| changed(&name)),
+            WebhookCommand::Replay { name, since } => {
                 let mut hook = owned(state, actor, &name)?.clone();
                 (hook.replays, hook.is_paused) = (hook.replays + 1, false);
                 hook.replay_after = state.webhooks.log.position_before(since);
@@ -219,7 +221,7 @@ impl Order {
                 state.webhooks.hooks.insert(name.clone(), hook);
                 Ok(changed(&name))
             }
-            Order::Report(report) => match state.webhooks.hooks.get_mut(&report.name) {
+            WebhookCommand::Report(report) => match state.webhooks.hooks.get_mut(&report.name) {
                 Some(hook)
                     if (hook.revision, hook.replays) == (report.revision, report.replays)
                         && hook.progress != report.progress =>
@@ -236,17 +238,17 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeAlert, ChangeCluster};
         match self {
-            Order::ChangeAllowedHosts { add, remove } =>
+            WebhookCommand::ChangeAllowedHosts { add, remove } =>
                 Description::new(RELEASE_0_2, "allowed_host.change", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || {
                         let added = add.iter().map(|rule| format!("+{rule}"));
                         let all: Vec<String> = added.chain(remove.iter().map(|rule| format!("-{rule}"))).collect();
                         all.join(" ")
                     }),
-            Order::Create(spec) =>
+            WebhookCommand::Create(spec) =>
                 Description::new(RELEASE_0_2, "webhook.create", on_fleet(ChangeAlert), Effect::Plain)
                     .detail(move || spec.origin.clone()),
-            Order::Update(update) => {
+            WebhookCommand::Update(update) => {
                 let effect = match update.changes_subscription() {
                     true => Effect::FleetAndAction("webhook.create"),
                     false => Effect::Plain,
@@ -254,14 +256,14 @@ impl Order {
                 Description::new(RELEASE_0_3, "webhook.update", on_fleet(ChangeAlert), effect)
                     .detail(move || update.summary())
             }
-            Order::Remove(_) =>
+            WebhookCommand::Remove(_) =>
                 Description::new(RELEASE_0_2, "webhook.remove", on_fleet(ChangeAlert), Effect::Plain),
-            Order::Test(_) =>
+            WebhookCommand::Test(_) =>
                 Description::new(RELEASE_0_2, "webhook.test", on_fleet(ChangeAlert), Effect::Plain),
-            Order::Replay { since, .. } =>
+            WebhookCommand::Replay { since, .. } =>
                 Description::new(RELEASE_0_2, "webhook.replay", on_fleet(ChangeAlert), Effect::Plain)
                     .detail(move || format!("since {}", since.rfc3339())),
-            Order::Report(report) =>
+            WebhookCommand::Report(report) =>
                 Description::new(RELEASE_0_2, "webhook.report", Requirement::Controller, Effect::Plain).detail(move || {
                     let Progress { delivered, missed, .. } = report.progress;
                     format!("{delivered} delivered, {missed} missed")

@@ -97,8 +97,8 @@ pub fn check_version(state: &State, channel: &Name, version: Option<u32>) -> Res
     Err(Refusal::field("schema_version", why))
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let Start { create, group, database, schema_version } = order;
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let Start { create, group, database, schema_version } = command;
     let host = capable_group(state, &group)?;
     if let Some(why) = obstacle(state, &group, &database) {
         return Err(Refusal::field("database", why));

@@ -51,13 +51,13 @@ pub struct LeftDatabase {
 /// The commands of this module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum AdoptionCommand {
     Adopt(Box<adopt::Start>),
     Seal(seal::Start),
     Release(release::Start),
 }
 
-impl Order {
+impl AdoptionCommand {
     pub(crate) fn apply(
         self,
         state: &mut State,
@@ -65,14 +65,14 @@ impl Order {
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
         let (operation, tenant) = match &self {
-            Order::Adopt(order) => (order.create.operation.clone(), order.create.id.clone()),
-            Order::Seal(order) => (order.operation.clone(), order.tenant.clone()),
-            Order::Release(order) => (order.operation.clone(), order.tenant.clone()),
+            AdoptionCommand::Adopt(command) => (command.create.operation.clone(), command.create.id.clone()),
+            AdoptionCommand::Seal(command) => (command.operation.clone(), command.tenant.clone()),
+            AdoptionCommand::Release(command) => (command.operation.clone(), command.tenant.clone()),
         };
         let change = match self {
-            Order::Adopt(order) => adopt::start(state, at, actor, *order),
-            Order::Seal(order) => seal::start(state, at, actor, order),
-            Order::Release(order) => release::start(state, at, actor, order),
+            AdoptionCommand::Adopt(command) => adopt::start(state, at, actor, *command),
+            AdoptionCommand::Seal(command) => seal::start(state, at, actor, command),
+            AdoptionCommand::Release(command) => release::start(state, at, actor, command),
         };
         Ok((change?, Answer::Operation { operation, tenant }))
     }
@@ -81,17 +81,17 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, ExportTenant};
         match self {
-            Order::Adopt(order) =>
-                Description::new(RELEASE_0_4, "tenant.adopt", on_fleet(ExportTenant), Effect::Creates(&order.create))
+            AdoptionCommand::Adopt(command) =>
+                Description::new(RELEASE_0_4, "tenant.adopt", on_fleet(ExportTenant), Effect::Creates(&command.create))
                     .detail(move || {
-                        format!("{} from database {} on group {}", order.create.slug, order.database, order.group)
+                        format!("{} from database {} on group {}", command.create.slug, command.database, command.group)
                     }),
-            Order::Seal(order) =>
-                Description::new(RELEASE_0_4, "tenant.seal", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
-                    .detail(move || if order.force { "forced" } else { "" }.to_owned()),
+            AdoptionCommand::Seal(command) =>
+                Description::new(RELEASE_0_4, "tenant.seal", on_tenant(ChangeTenant, &command.tenant), Effect::Plain)
+                    .detail(move || if command.force { "forced" } else { "" }.to_owned()),
             // A release removes the tenant, so a policy that protects a tenant from deletion applies too.
-            Order::Release(order) =>
-                Description::new(RELEASE_0_4, "tenant.release", on_tenant(ExportTenant, &order.tenant), Effect::Plain)
+            AdoptionCommand::Release(command) =>
+                Description::new(RELEASE_0_4, "tenant.release", on_tenant(ExportTenant, &command.tenant), Effect::Plain)
                     .implies(&["tenant.delete"]),
         }
     }

@@ -29,15 +29,15 @@ pub struct Release {
     pub database: String,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let database = super::require(state, state.tenant(&order.tenant)?)?.database.clone();
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let database = super::require(state, state.tenant(&command.tenant)?)?.database.clone();
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Release,
-        tenant: order.tenant,
+        tenant: command.tenant,
         task: Task::Release(Release { database }),
         steps: lists::on_primary(lists::join(&[&[Goal::ReturnDatabase], lists::RELEASE])),
-        turn: order.turn,
+        turn: command.turn,
     };
     task::start(state, at, actor, new)
 }

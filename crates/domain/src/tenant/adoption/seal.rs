@@ -29,16 +29,16 @@ pub struct Seal {
     pub force: bool,
 }
 
-pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
+pub(super) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
     // `check` runs only once the tenant is free, but no wait can make a tenant adopted.
-    super::require(state, state.tenant(&order.tenant)?)?;
+    super::require(state, state.tenant(&command.tenant)?)?;
     let new = NewTask {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Seal,
-        tenant: order.tenant,
-        task: Task::Seal(Seal { force: order.force }),
+        tenant: command.tenant,
+        task: Task::Seal(Seal { force: command.force }),
         steps: vec![(Goal::SealDatabase, Executor::Primary), (Goal::Audit, Executor::Primary)],
-        turn: order.turn,
+        turn: command.turn,
     };
     task::start(state, at, actor, new)
 }

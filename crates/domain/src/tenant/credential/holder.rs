@@ -54,23 +54,23 @@ pub struct CredentialRead {
 }
 
 /// Records the process as a holder of the current password.
-pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -> Result<Change, Refusal> {
-    check_instance(&order.instance)?;
-    let credential = &state.tenant(&order.tenant)?.credential;
-    if (order.slot, order.version) != (credential.active, credential.version) {
+pub fn read(state: &mut State, at: Stamp, actor: &str, command: &CredentialRead) -> Result<Change, Refusal> {
+    check_instance(&command.instance)?;
+    let credential = &state.tenant(&command.tenant)?.credential;
+    if (command.slot, command.version) != (credential.active, credential.version) {
         // The version that the caller is about to receive is not the current version.
         return Err(Refusal::Fenced(format!(
             "credential version {} in slot {} is asked for; {} in slot {} is in force",
-            order.version,
-            order.slot.letter(),
+            command.version,
+            command.slot.letter(),
             credential.version,
             credential.active.letter()
         )));
     }
-    let mut holders = state.holders.get(&order.tenant).cloned().unwrap_or_default();
-    match holders.iter_mut().find(|h| is(h, actor, &order.instance)) {
+    let mut holders = state.holders.get(&command.tenant).cloned().unwrap_or_default();
+    match holders.iter_mut().find(|h| is(h, actor, &command.instance)) {
         Some(known) => {
-            known.newest = order.version;
+            known.newest = command.version;
             known.read = at;
         }
         None => {
@@ -82,16 +82,16 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
             }
             holders.push(CredentialHolder {
                 principal: actor.to_owned(),
-                instance: order.instance.clone(),
-                oldest: order.version,
-                newest: order.version,
+                instance: command.instance.clone(),
+                oldest: command.version,
+                newest: command.version,
                 read: at,
             });
         }
     }
-    keep(state, &order.tenant, holders);
-    readers::record(state, at, actor, order);
-    Ok(Change::tenant(&order.tenant))
+    keep(state, &command.tenant, holders);
+    readers::record(state, at, actor, command);
+    Ok(Change::tenant(&command.tenant))
 }
 
 /// A process's confirmation that it has stopped using all versions of the password older than `version`.
@@ -104,26 +104,26 @@ pub struct Acknowledge {
 }
 
 /// Records an acknowledgement. It has no effect if it is a repeat, or if the process is not a known holder.
-pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Result<Change, Refusal> {
-    check_instance(&order.instance)?;
-    let current = state.tenant(&order.tenant)?.credential.version;
+pub fn acknowledge(state: &mut State, actor: &str, command: &Acknowledge) -> Result<Change, Refusal> {
+    check_instance(&command.instance)?;
+    let current = state.tenant(&command.tenant)?.credential.version;
     // Allow the current version plus one. A process sends that value when it has stopped using every version.
-    if order.version > current + 1 {
+    if command.version > current + 1 {
         return Err(Refusal::field(
             "version",
-            format!("{} was never published; {current} is in force", order.version),
+            format!("{} was never published; {current} is in force", command.version),
         ));
     }
-    let mut holders = state.holders.get(&order.tenant).cloned().unwrap_or_default();
-    let Some(known) = holders.iter_mut().find(|h| is(h, actor, &order.instance)) else {
+    let mut holders = state.holders.get(&command.tenant).cloned().unwrap_or_default();
+    let Some(known) = holders.iter_mut().find(|h| is(h, actor, &command.instance)) else {
         return Ok(Change::none());
     };
-    if known.oldest >= order.version {
+    if known.oldest >= command.version {
         return Ok(Change::none());
     }
-    known.oldest = order.version;
-    keep(state, &order.tenant, holders);
-    Ok(Change::tenant(&order.tenant))
+    known.oldest = command.version;
+    keep(state, &command.tenant, holders);
+    Ok(Change::tenant(&command.tenant))
 }
 
 /// The holders that may still be connected with a password older than `version`. Revoked principals are excluded.

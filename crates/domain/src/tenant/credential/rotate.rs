@@ -45,54 +45,54 @@ pub struct Rotate {
 ///
 /// Refuses unless the new password was generated for the next credential version. This check can fail when two
 /// rotations are requested at once.
-pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
-    if order.leaked || order.turn.priority == Priority::Urgent {
-        other_operations::check_urgent_rotation(state, &order.tenant)?;
+pub fn rotate(state: &mut State, at: Stamp, actor: &str, command: Rotate) -> Result<Change, Refusal> {
+    if command.leaked || command.turn.priority == Priority::Urgent {
+        other_operations::check_urgent_rotation(state, &command.tenant)?;
     }
-    if order.leaked {
-        state.tenant(&order.tenant)?.check_etag(&order.etag)?;
-        if let Some(change) = hasten(state, at, &order.tenant)? {
+    if command.leaked {
+        state.tenant(&command.tenant)?.check_etag(&command.etag)?;
+        if let Some(change) = hasten(state, at, &command.tenant)? {
             return Ok(change);
         }
     }
-    if state.operations.contains_key(&order.operation) {
-        return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
+    if state.operations.contains_key(&command.operation) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", command.operation)));
     }
-    if !GRACE_MS.contains(&order.grace_ms) {
-        let why = format!("is {} s; 1 s to 7 d are allowed", order.grace_ms / 1000);
+    if !GRACE_MS.contains(&command.grace_ms) {
+        let why = format!("is {} s; 1 s to 7 d are allowed", command.grace_ms / 1000);
         return Err(Refusal::field("grace", why));
     }
-    state.tenant(&order.tenant)?.check_etag(&order.etag)?;
-    if order.leaked {
-        give_up_stuck(state, at, &order)?;
+    state.tenant(&command.tenant)?.check_etag(&command.etag)?;
+    if command.leaked {
+        give_up_stuck(state, at, &command)?;
     }
-    let tenant = state.tenant(&order.tenant)?;
-    let wanted = Some(DesiredChange::Credential(order.next));
-    if operation::is_free(state, tenant, order.turn)? {
-        state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation, wanted.as_ref()))?;
-    } else if let Some(before) = unpublished(state, &order.tenant) {
+    let tenant = state.tenant(&command.tenant)?;
+    let wanted = Some(DesiredChange::Credential(command.next));
+    if operation::is_free(state, tenant, command.turn)? {
+        state.edit_tenant(&command.tenant, at, |tenant| hold(tenant, &command.operation, wanted.as_ref()))?;
+    } else if let Some(before) = unpublished(state, &command.tenant) {
         // Both rotations have a password for the same version. The earlier rotation will publish that version first,
         // so the new rotation could never succeed.
-        return Err(Refusal::OperationInProgress { tenant: order.tenant, operation: before });
+        return Err(Refusal::OperationInProgress { tenant: command.tenant, operation: before });
     }
     let opening = NewOperation {
-        id: order.operation.clone(),
+        id: command.operation.clone(),
         kind: Kind::Rotate,
-        tenant: order.tenant,
+        tenant: command.tenant,
         wanted,
-        priority: match order.leaked {
+        priority: match command.leaked {
             true => Priority::Urgent,
-            false => order.turn.priority,
+            false => command.turn.priority,
         },
     };
     let change = operation::open(state, at, actor, opening)?;
-    operation::edit(state, &order.operation, |operation| {
-        if order.leaked {
+    operation::edit(state, &command.operation, |operation| {
+        if command.leaked {
             operation.steps.retain(|step| step.goal != Goal::DrainClients);
         }
         let drain = operation.steps.iter_mut().find(|s| s.goal == Goal::DrainClients);
         if let Some(drain) = drain {
-            drain.timeout_ms = order.grace_ms;
+            drain.timeout_ms = command.grace_ms;
         }
     });
     Ok(change)
@@ -174,13 +174,13 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
 /// Ends a stuck rotation, which would otherwise keep a leaked password valid. The caller immediately opens a new
 /// rotation, so no other operation can lock the tenant in between. The stuck rotation may have left the inactive login
 /// usable, but the new rotation's first step resets that login.
-fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Refusal> {
+fn give_up_stuck(state: &mut State, at: Stamp, command: &Rotate) -> Result<(), Refusal> {
     let is_stuck = |o: &&Operation| o.kind == Kind::Rotate && o.status == operation::Status::Stuck;
-    let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
+    let Some(mut stuck) = state.holder(&command.tenant).filter(is_stuck).cloned() else {
         return Ok(());
     };
     stuck.reason = operation::IMPOSSIBLE.to_owned();
-    stuck.detail = format!("the credential has leaked: {} changes it instead", order.operation);
+    stuck.detail = format!("the credential has leaked: {} changes it instead", command.operation);
     operation::end(state, at, &mut stuck, operation::Status::Undone);
     stuck.modified = state.revision.next();
     state.store_operation(stuck);

@@ -199,8 +199,8 @@ pub fn has_backups(state: &State, store: &Name) -> bool {
         || backups.any(|backup| backup.at.store == *store)
 }
 
-pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let Start { tenant, operation, confirm } = order;
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    let Start { tenant, operation, confirm } = command;
     if let Ok(live) = state.tenant(&tenant) {
         return Err(live.wrong_state("only a deleted tenant can be erased; run `reeve tenant delete` first"));
     }

@@ -14,8 +14,8 @@ use crate::tenant::location_history;
 use crate::values::Name;
 
 /// The consequences of an erasure. The copies that a client may erase first have a kind of their own.
-pub fn consequences(state: &State, order: &Start, family: &Family, now: Stamp) -> Vec<Consequence> {
-    let erasure = erase::find_locations(state, now, "", &order.tenant, &order.operation);
+pub fn consequences(state: &State, command: &Start, family: &Family, now: Stamp) -> Vec<Consequence> {
+    let erasure = erase::find_locations(state, now, "", &command.tenant, &command.operation);
     let unmasked = receipt::remaining(state, &erasure, family).into_iter().filter(|one| !one.masked);
     let (others, copies): (Vec<&Relative>, Vec<&Relative>) =
         unmasked.partition(|one| one.gone_live || one.hidden || one.is_earlier_id);

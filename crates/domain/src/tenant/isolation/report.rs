@@ -66,20 +66,20 @@ pub fn delta(
         .filter(|(id, _)| !state.findings.get(id).is_some_and(Finding::is_open))
         .map(|(_, found)| found)
         .collect();
-    let order = ReportFindings { agent: agent.clone(), opened, closed };
-    (!order.opened.is_empty() || !order.closed.is_empty()).then_some(order)
+    let command = ReportFindings { agent: agent.clone(), opened, closed };
+    (!command.opened.is_empty() || !command.closed.is_empty()).then_some(command)
 }
 
 /// Opens and closes a group's findings, as reported by its primary.
-pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Change, Refusal> {
-    check(state, &order)?;
-    let Some(group) = state.group_of_agent(&order.agent) else {
-        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+pub fn report(state: &mut State, at: Stamp, command: ReportFindings) -> Result<Change, Refusal> {
+    check(state, &command)?;
+    let Some(group) = state.group_of_agent(&command.agent) else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", command.agent)));
     };
-    group.check_primary(state, &order.agent)?;
+    group.check_primary(state, &command.agent)?;
     let group = group.name.clone();
     let mut happened = false;
-    for id in &order.closed {
+    for id in &command.closed {
         let Some(mut finding) = state.findings.get(id).filter(|f| f.is_open()).cloned() else {
             continue;
         };
@@ -88,8 +88,8 @@ pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Cha
         state.findings.insert(id.clone(), finding);
         happened = true;
     }
-    let agent = order.agent.clone();
-    for found in order.opened {
+    let agent = command.agent.clone();
+    for found in command.opened {
         let id = found.id(&agent);
         let before = state.findings.get(&id);
         if before.is_some_and(Finding::is_open) || is_known_again(state, &agent, &found) {
@@ -118,17 +118,19 @@ pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Cha
     })
 }
 
-fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
-    let open = open_of(state, &order.agent).filter(|open| !order.closed.contains(&open.id)).count();
-    let bounds =
-        [("opened", order.opened.len() + open, 2 * OPEN_MAX), ("closed", order.closed.len(), 2 * OPEN_MAX)];
+fn check(state: &State, command: &ReportFindings) -> Result<(), Refusal> {
+    let open = open_of(state, &command.agent).filter(|open| !command.closed.contains(&open.id)).count();
+    let bounds = [
+        ("opened", command.opened.len() + open, 2 * OPEN_MAX),
+        ("closed", command.closed.len(), 2 * OPEN_MAX),
+    ];
     for (field, got, max) in bounds {
         if got > max {
             let why = format!("makes {got}; at most {max} are allowed");
             return Err(Refusal::field(field, why));
         }
     }
-    for found in &order.opened {
+    for found in &command.opened {
         let texts = [
             ("subject", found.subject.len(), SUBJECT_BYTES_MAX),
             ("detail", found.detail.len(), DETAIL_BYTES_MAX),
@@ -139,8 +141,8 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
             }
         }
     }
-    let theirs = order.closed.iter().filter_map(|id| state.findings.get(id));
-    let group = state.group_of_agent(&order.agent).map(|group| &group.name);
+    let theirs = command.closed.iter().filter_map(|id| state.findings.get(id));
+    let group = state.group_of_agent(&command.agent).map(|group| &group.name);
     match theirs.into_iter().find(|finding| Some(&finding.group) != group) {
         Some(finding) => {
             Err(Refusal::Fenced(format!("finding {} is of agent {}", finding.id, finding.agent)))

@@ -20,19 +20,19 @@ pub struct Scan {
 
 /// Opens the operation. While the scan runs, the tenant stays available to clients, but no other operation can begin
 /// on it.
-pub fn scan(state: &mut State, at: Stamp, actor: &str, order: Scan) -> Result<Change, Refusal> {
-    if state.operations.contains_key(&order.operation) {
-        return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
+pub fn scan(state: &mut State, at: Stamp, actor: &str, command: Scan) -> Result<Change, Refusal> {
+    if state.operations.contains_key(&command.operation) {
+        return Err(Refusal::AlreadyExists(format!("operation {}", command.operation)));
     }
-    if operation::is_free(state, state.tenant(&order.tenant)?, order.turn)? {
-        state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation))?;
+    if operation::is_free(state, state.tenant(&command.tenant)?, command.turn)? {
+        state.edit_tenant(&command.tenant, at, |tenant| hold(tenant, &command.operation))?;
     }
     let opening = NewOperation {
-        id: order.operation,
+        id: command.operation,
         kind: Kind::Scan,
-        tenant: order.tenant,
+        tenant: command.tenant,
         wanted: None,
-        priority: order.turn.priority,
+        priority: command.turn.priority,
     };
     operation::open(state, at, actor, opening)
 }

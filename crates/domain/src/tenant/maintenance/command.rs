@@ -24,7 +24,7 @@ const NOT_STARTED: &str = "MAINTENANCE_NOT_STARTED";
 /// The commands of this module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum MaintenanceCommand {
     Start(Start),
     Cancel(Manage),
     Retry(Manage),
@@ -71,24 +71,24 @@ pub struct EndCheck {
     pub result: TenantResult,
 }
 
-impl Order {
+impl MaintenanceCommand {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
         match self {
-            Order::Start(order) => {
-                let requirement = Requirement::Action(ChangeTenant, order.only_tenant());
-                Description::new(RELEASE_0_3, "maintenance.start", requirement, Effect::Tenants(&order.tenants))
-                    .implies_if(&["integrity.check"], order.job.kind == Kind::Check)
-                    .detail(move || format!("{}; tenants: {}", order.job.summary(), order.tenants.len()))
+            MaintenanceCommand::Start(command) => {
+                let requirement = Requirement::Action(ChangeTenant, command.only_tenant());
+                Description::new(RELEASE_0_3, "maintenance.start", requirement, Effect::Tenants(&command.tenants))
+                    .implies_if(&["integrity.check"], command.job.kind == Kind::Check)
+                    .detail(move || format!("{}; tenants: {}", command.job.summary(), command.tenants.len()))
             }
-            Order::Cancel(order) => order.describe("maintenance.cancel"),
-            Order::Retry(order) => order.describe("maintenance.retry").implies(&["maintenance.start"]),
-            Order::Begin(order) =>
+            MaintenanceCommand::Cancel(command) => command.describe("maintenance.cancel"),
+            MaintenanceCommand::Retry(command) => command.describe("maintenance.retry").implies(&["maintenance.start"]),
+            MaintenanceCommand::Begin(command) =>
                 Description::new(RELEASE_0_3, "maintenance.begin", Requirement::Controller, Effect::Plain)
-                    .detail(move || order.id.to_string()),
-            Order::EndCheck(order) =>
+                    .detail(move || command.id.to_string()),
+            MaintenanceCommand::EndCheck(command) =>
                 Description::new(RELEASE_0_3, "maintenance.end_check", Requirement::Controller, Effect::Plain)
-                    .detail(move || format!("{}: {}", order.id, order.result.detail)),
+                    .detail(move || format!("{}: {}", command.id, command.result.detail)),
         }
     }
 
@@ -99,11 +99,11 @@ impl Order {
         actor: &str,
     ) -> Result<(Change, Answer), Refusal> {
         let (id, change) = match self {
-            Order::Start(order) => (order.id.clone(), start(state, at, actor, order)?),
-            Order::Cancel(order) => (order.id.clone(), cancel(state, at, &order)?),
-            Order::Retry(order) => (order.id.clone(), retry(state, at, &order)?),
-            Order::Begin(order) => (order.id.clone(), begin(state, at, order)?),
-            Order::EndCheck(order) => (order.id.clone(), end_check(state, at, order)?),
+            MaintenanceCommand::Start(command) => (command.id.clone(), start(state, at, actor, command)?),
+            MaintenanceCommand::Cancel(command) => (command.id.clone(), cancel(state, at, &command)?),
+            MaintenanceCommand::Retry(command) => (command.id.clone(), retry(state, at, &command)?),
+            MaintenanceCommand::Begin(command) => (command.id.clone(), begin(state, at, command)?),
+            MaintenanceCommand::EndCheck(command) => (command.id.clone(), end_check(state, at, command)?),
         };
         Ok((change, Answer::Maintenance(id)))
     }
@@ -158,17 +158,17 @@ fn changed(id: &MaintenanceId, only_tenant: Option<&TenantId>) -> Change {
 
 /// Starts a run. A tenant that cannot be maintained is marked as failed at once. If no tenant can be maintained, the
 /// run is refused.
-fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    if state.maintenance.contains_key(&order.id) {
-        return Err(Refusal::AlreadyExists(format!("maintenance run {}", order.id)));
+fn start(state: &mut State, at: Stamp, actor: &str, command: Start) -> Result<Change, Refusal> {
+    if state.maintenance.contains_key(&command.id) {
+        return Err(Refusal::AlreadyExists(format!("maintenance run {}", command.id)));
     }
     check_capacity(state)?;
-    let change = changed(&order.id, order.only_tenant());
+    let change = changed(&command.id, command.only_tenant());
     let mut run = Run {
-        id: order.id,
-        job: order.job,
-        per_group: order.per_group,
-        waiting: order.tenants.iter().cloned().collect(),
+        id: command.id,
+        job: command.job,
+        per_group: command.per_group,
+        waiting: command.tenants.iter().cloned().collect(),
         running: OrdMap::new(),
         results: OrdMap::new(),
         deleted: 0,
@@ -179,7 +179,7 @@ fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Chan
         ended: None,
     };
     let mut last_refusal = Refusal::field("tenants", "no active or suspended tenant matches");
-    for tenant in &order.tenants {
+    for tenant in &command.tenants {
         state.tenant(tenant)?;
         if let Err(refusal) = check_possible(state, run.job.kind, tenant) {
             run.record(tenant, not_started(&refusal));
@@ -193,25 +193,25 @@ fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Chan
     Ok(change)
 }
 
-fn cancel(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusal> {
-    let run = get(state, &order.id)?;
+fn cancel(state: &mut State, at: Stamp, command: &Manage) -> Result<Change, Refusal> {
+    let run = get(state, &command.id)?;
     if run.ended.is_some() || run.is_cancelled {
         return Ok(Change::none());
     }
     let operations: Vec<OperationId> = run.running.values().flatten().cloned().collect();
-    edit(state, at, &order.id, Run::stop);
+    edit(state, at, &command.id, Run::stop);
     for operation in operations {
         // A queued operation may already have ended, as a result of an earlier cancellation in this loop.
         if state.operations.get(&operation).is_some_and(|known| !known.has_ended()) {
-            let reason = format!("maintenance run {} was cancelled", order.id);
+            let reason = format!("maintenance run {} was cancelled", command.id);
             operation::cancel(state, at, Cancel { operation, reason })?;
         }
     }
-    Ok(changed(&order.id, order.only_tenant.as_ref()))
+    Ok(changed(&command.id, command.only_tenant.as_ref()))
 }
 
-fn retry(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusal> {
-    let run = get(state, &order.id)?;
+fn retry(state: &mut State, at: Stamp, command: &Manage) -> Result<Change, Refusal> {
+    let run = get(state, &command.id)?;
     if run.is_cancelled && run.ended.is_none() {
         return Err(Refusal::field(
             "maintenance",
@@ -226,18 +226,18 @@ fn retry(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusal
     if run.ended.is_some() {
         check_capacity(state)?;
     }
-    edit(state, at, &order.id, |run| {
+    edit(state, at, &command.id, |run| {
         run.is_cancelled = false;
         for tenant in tenants {
             run.results.remove(&tenant);
             run.waiting.insert(tenant);
         }
     });
-    Ok(changed(&order.id, order.only_tenant.as_ref()))
+    Ok(changed(&command.id, command.only_tenant.as_ref()))
 }
 
-fn begin(state: &mut State, at: Stamp, order: Begin) -> Result<Change, Refusal> {
-    let Begin { id, tenant, operation } = order;
+fn begin(state: &mut State, at: Stamp, command: Begin) -> Result<Change, Refusal> {
+    let Begin { id, tenant, operation } = command;
     let run = get(state, &id)?;
     if !run.waiting.contains(&tenant) {
         return Ok(Change::none());
@@ -264,8 +264,8 @@ fn begin(state: &mut State, at: Stamp, order: Begin) -> Result<Change, Refusal> 
     }
 }
 
-fn end_check(state: &mut State, at: Stamp, order: EndCheck) -> Result<Change, Refusal> {
-    let EndCheck { id, tenant, result } = order;
+fn end_check(state: &mut State, at: Stamp, command: EndCheck) -> Result<Change, Refusal> {
+    let EndCheck { id, tenant, result } = command;
     if get(state, &id)?.running.get(&tenant) != Some(&None) {
         return Ok(Change::none());
     }

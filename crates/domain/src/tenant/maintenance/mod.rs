@@ -18,7 +18,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-pub use self::command::{Begin, EndCheck, Manage, Order, Start};
+pub use self::command::{Begin, EndCheck, MaintenanceCommand, Manage, Start};
 use crate::ids::{MaintenanceId, OperationId, Stamp, TenantId};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;

@@ -6,7 +6,7 @@ use crate::backup::restore::{Purpose, Restore, Source, placement};
 use crate::cluster::version::RELEASE_0_5;
 use crate::group::Group;
 use crate::ids::{Stamp, TenantId};
-use crate::machine::operation::plan::Order;
+use crate::machine::operation::plan::StepOrder;
 use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::state::State;
 use crate::relocation::{server_settings, unknown_databases};
@@ -112,7 +112,7 @@ pub fn allows_other_settings(state: &State, operation: &Operation) -> Option<boo
 
 /// Whether the order creates an empty database that a loaded backup will replace. It gets no locale and no settings, so
 /// that only the load decides about those that the server cannot take.
-pub fn is_placeholder(state: &State, operation: &Operation, order: &Order) -> bool {
+pub fn is_placeholder(state: &State, operation: &Operation, order: &StepOrder) -> bool {
     // In an older cluster the load's order may come from a node of release 0.4. The load then copies this database's.
     state.cluster.version >= RELEASE_0_5
         && order.goal == Goal::CreateDatabase

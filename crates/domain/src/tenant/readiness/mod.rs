@@ -187,22 +187,22 @@ pub fn delta(
 
 /// Stores changes of readiness. A change is ignored if it is already stored, or if its tenant is not on the agent's
 /// group.
-pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Change, Refusal> {
-    if order.changes.len() > CHANGES_MAX {
-        let why = format!("has {}; at most {CHANGES_MAX} are allowed", order.changes.len());
+pub fn report(state: &mut State, at: Stamp, command: ReportReadiness) -> Result<Change, Refusal> {
+    if command.changes.len() > CHANGES_MAX {
+        let why = format!("has {}; at most {CHANGES_MAX} are allowed", command.changes.len());
         return Err(Refusal::field("turned", why));
     }
-    let Some(group) = state.group_of_agent(&order.agent) else {
-        return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
+    let Some(group) = state.group_of_agent(&command.agent) else {
+        return Err(Refusal::GroupNotFound(format!("of agent {}", command.agent)));
     };
-    if group.epoch != order.epoch {
+    if group.epoch != command.epoch {
         return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
     }
-    group.check_primary(state, &order.agent)?;
+    group.check_primary(state, &command.agent)?;
     let group = group.name.clone();
     let placed: BTreeSet<TenantId> = state.placed.get(&group).into_iter().flatten().cloned().collect();
     let mut change = Change::none();
-    for readiness in order.changes {
+    for readiness in command.changes {
         let Some(tenant) = state.tenants.get(&readiness.tenant).filter(|t| placed.contains(&t.id)) else {
             continue;
         };

@@ -3,7 +3,7 @@
 use reeve_domain::access::identity::{self, token};
 use reeve_domain::access::policy::approval::{self, Decide, Request, Status};
 use reeve_domain::access::policy::last_resort::{RECOVERY_MS, is_last_resort};
-use reeve_domain::access::policy::{Order, POLICIES_MAX, RefusedCall, Resource, TOTAL_BYTES_MAX};
+use reeve_domain::access::policy::{POLICIES_MAX, PolicyCommand, RefusedCall, Resource, TOTAL_BYTES_MAX};
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::access::role::{Action, Role};
 use reeve_domain::ids::ApprovalId;
@@ -16,11 +16,11 @@ const BOB: &str = "spiffe://hospital/person/bob";
 const CAM: &str = "spiffe://hospital/person/cam";
 
 fn apply_policy(policy: &str, text: &str) -> Command {
-    Command::Policy(Order::Apply { name: name(policy), text: text.into() })
+    Command::Policy(PolicyCommand::Apply { name: name(policy), text: text.into() })
 }
 
 fn request(serial: u64, permission: Action) -> Command {
-    Command::Policy(Order::RequestApproval(Box::new(Request {
+    Command::Policy(PolicyCommand::RequestApproval(Box::new(Request {
         id: ApprovalId::from_random(serial),
         content: [serial as u8; 32],
         action: "tenant.delete".into(),
@@ -41,14 +41,14 @@ fn request(serial: u64, permission: Action) -> Command {
 
 pub fn request_in_words() -> Command {
     let mut command = request(1, Action::DeleteTenant);
-    if let Command::Policy(Order::RequestApproval(order)) = &mut command {
+    if let Command::Policy(PolicyCommand::RequestApproval(order)) = &mut command {
         (order.summary, order.reason) = ("delete cho-ray".into(), "ticket 7".into());
     }
     command
 }
 
 fn decide(serial: u64, approve: bool) -> Command {
-    Command::Policy(Order::Decide(Decide {
+    Command::Policy(PolicyCommand::Decide(Decide {
         id: ApprovalId::from_random(serial),
         approve,
         reason: "because".into(),
@@ -66,15 +66,15 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Policy", apply_policy("production", "forbid (principal, action, resource is Tenant);")),
         ("Policy.request", request(1, Action::DeleteTenant)),
         ("Policy.decide", decide(1, false)),
-        ("Policy.refusal", Command::Policy(Order::RecordRefusal(refused))),
-        ("Policy.remove", Command::Policy(Order::Remove { name: name("production") })),
+        ("Policy.refusal", Command::Policy(PolicyCommand::RecordRefusal(refused))),
+        ("Policy.remove", Command::Policy(PolicyCommand::Remove { name: name("production") })),
     ]
 }
 
 /// Extends the log that `full_log` builds with every policy command, in both accepted and refused forms.
 pub fn add_to_log(world: &mut TestCluster) {
     let refused = [
-        Command::Policy(Order::Remove { name: name("none") }),
+        Command::Policy(PolicyCommand::Remove { name: name("none") }),
         decide(9, true),
         decide(1, true),
         request(2, Action::DeleteTenant),
@@ -201,7 +201,10 @@ fn a_policy_change_invalidates_pending_commands_only_if_a_person_sent_them() {
 fn policies_are_bounded() {
     let mut world = hospital();
     assert_refused(by(&mut world, ADMIN, apply_policy("p", &"x".repeat(TOTAL_BYTES_MAX + 1))), "together");
-    assert_refused(by(&mut world, ADMIN, Command::Policy(Order::Remove { name: name("p") })), "no policy p");
+    assert_refused(
+        by(&mut world, ADMIN, Command::Policy(PolicyCommand::Remove { name: name("p") })),
+        "no policy p",
+    );
     for serial in 0..POLICIES_MAX {
         by(&mut world, ADMIN, apply_policy(&format!("p{serial}"), "text")).unwrap();
     }
@@ -235,7 +238,7 @@ fn an_admin_recovered_with_the_root_key_may_change_policies_for_an_hour() {
     assert!(!is_last_resort(&world.state, ADMIN, now) && !is_last_resort(&world.state, EVE, now));
 
     let mint = world.log.iter().rev().find_map(|entry| match &entry.command {
-        Command::MintToken(order) => Some(order.clone()),
+        Command::MintToken(command) => Some(command.clone()),
         _ => None,
     });
     let mut mint = mint.unwrap();

@@ -1,6 +1,6 @@
 //! Enrollment tokens in the state machine.
 
-use reeve_domain::access::identity::Command as Order;
+use reeve_domain::access::identity::Command as IdentityCommand;
 use reeve_domain::access::identity::enrollment::{Create, Enroll, OidcRule};
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::access::role::Role;
@@ -16,7 +16,7 @@ fn id(number: u8) -> TokenId {
 }
 
 fn create(number: u8, tenants: &[u64], subject: Option<&str>) -> Command {
-    Command::Identity(Order::CreateEnrollmentToken(Box::new(Create {
+    Command::Identity(IdentityCommand::CreateEnrollmentToken(Box::new(Create {
         id: id(number),
         secret_hash: [number; 32],
         role: Role::Service,
@@ -34,7 +34,7 @@ fn create(number: u8, tenants: &[u64], subject: Option<&str>) -> Command {
 }
 
 fn enroll(number: u8, secret: u8, subject: Option<&str>) -> Command {
-    Command::Identity(Order::Enroll(Enroll {
+    Command::Identity(IdentityCommand::Enroll(Enroll {
         id: id(number),
         secret_hash: [secret; 32],
         subject: subject.map(str::to_owned),
@@ -42,7 +42,7 @@ fn enroll(number: u8, secret: u8, subject: Option<&str>) -> Command {
 }
 
 fn revoke(number: u8) -> Command {
-    Command::Identity(Order::RevokeEnrollmentToken(id(number)))
+    Command::Identity(IdentityCommand::RevokeEnrollmentToken(id(number)))
 }
 
 /// Sample commands, each with the name of its golden file.

@@ -1,6 +1,6 @@
 //! Tests which principals may create and end personal logins, and when a login ends automatically.
 
-use reeve_domain::access::database_login::{self, Access, Create, Order, Status};
+use reeve_domain::access::database_login::{self, Access, Create, LoginCommand, Status};
 use reeve_domain::access::identity::session::{self, Session};
 use reeve_domain::access::identity::token::ApiToken;
 use reeve_domain::access::principal;
@@ -31,12 +31,12 @@ fn order(number: u64, duration_ms: u64) -> Create {
     }
 }
 
-fn create(order: Create) -> Command {
-    Command::Login(Order::Create(Box::new(order)))
+fn create(command: Create) -> Command {
+    Command::Login(LoginCommand::Create(Box::new(command)))
 }
 
 fn report(agent: &str, number: u64, status: Status) -> Command {
-    Command::Login(Order::Report { agent: name(agent), statuses: [(id(number), status)].into() })
+    Command::Login(LoginCommand::Report { agent: name(agent), statuses: [(id(number), status)].into() })
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
@@ -67,14 +67,14 @@ fn open(state: &State, group: &str, now: u64) -> usize {
 pub fn commands() -> Vec<(&'static str, Command)> {
     let signed_in =
         Create { access: Access::ReadWrite, session: Some(SessionId::from_random(1)), ..order(2, HOUR) };
-    let revoke = Order::Revoke { tenant: tenant(1), login: id(1) };
+    let revoke = LoginCommand::Revoke { tenant: tenant(1), login: id(1) };
     vec![
         ("Login", create(order(1, HOUR))),
         ("Login.signed_in", create(signed_in)),
         ("Login.ready", report("vn-1", 1, Status::Ready)),
         ("Login.warning", report("vn-1", 1, Status::ReadyWithWarning("f()".into()))),
         ("Login.disabled", report("vn-1", 1, Status::Disabled("why".to_owned()))),
-        ("Login.release", Command::Login(Order::Release { login: id(2) })),
+        ("Login.release", Command::Login(LoginCommand::Release { login: id(2) })),
         ("Login.revoke", Command::Login(revoke)),
     ]
 }
@@ -192,10 +192,10 @@ fn a_login_is_reported_only_by_the_tenants_primary_and_released_only_by_its_owne
     for (agent, is_recorded) in [("eu-1", false), ("nobody", false), ("vn-1", true), ("vn-1", false)] {
         assert_eq!(world.say(report(agent, 1, Status::Ready)).record.is_some(), is_recorded, "{agent}");
     }
-    let release = Command::Login(Order::Release { login: id(1) });
+    let release = Command::Login(LoginCommand::Release { login: id(1) });
     assert_refused(world.say(release.clone()).outcome, "not an open login");
     as_service(&mut world, release).unwrap();
-    let revoke = |number| Command::Login(Order::Revoke { tenant: tenant(number), login: id(2) });
+    let revoke = |number| Command::Login(LoginCommand::Revoke { tenant: tenant(number), login: id(2) });
     assert_refused(world.say(revoke(2)).outcome, "not an open login");
     world.say(revoke(1)).outcome.unwrap();
     assert!(world.state.logins.is_empty());

@@ -2,8 +2,8 @@
 
 use reeve_domain::access::identity::profile::{Profile, Update};
 use reeve_domain::access::identity::provider_session::{self, Logout, ProviderSession, Refresh, Withdraw};
-use reeve_domain::access::identity::{Command as Order, session, sso};
-use reeve_domain::access::policy::{Order as PolicyOrder, approval};
+use reeve_domain::access::identity::{Command as IdentityCommand, session, sso};
+use reeve_domain::access::policy::{PolicyCommand, approval};
 use reeve_domain::access::role::Role;
 use reeve_domain::cluster::version;
 use reeve_domain::{Actor, Command, Stamp};
@@ -26,18 +26,21 @@ fn sign_in(number: u8, email: &str) -> Command {
         confirmed: Stamp(1),
         groups_in_user_info: false,
     };
-    Command::Identity(Order::SignIn(sso::SignIn {
+    Command::Identity(IdentityCommand::SignIn(sso::SignIn {
         details: Some(Box::new(sso::Details { profile: profile(email), session })),
         ..crate::access::identity::vera(number, Role::Admin)
     }))
 }
 
 fn describe_admin(email: &str) -> Command {
-    Command::Identity(Order::UpdateProfile(Update { principal: ADMIN.into(), profile: profile(email) }))
+    Command::Identity(IdentityCommand::UpdateProfile(Update {
+        principal: ADMIN.into(),
+        profile: profile(email),
+    }))
 }
 
 fn refresh(is_confirmed: bool) -> Command {
-    Command::Identity(Order::Refresh(Refresh {
+    Command::Identity(IdentityCommand::Refresh(Refresh {
         session: session::id_of(&[1; 32]),
         refresh_token: Some(sealed("second")),
         is_confirmed,
@@ -56,7 +59,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Identity.details", sign_in(1, "v@a.example")),
         ("Identity.UpdateProfile", describe_admin("a@a.example")),
         ("Identity.Refresh", refresh(true)),
-        ("Identity.Withdraw", Command::Identity(Order::Withdraw(withdraw))),
+        ("Identity.Withdraw", Command::Identity(IdentityCommand::Withdraw(withdraw))),
     ]
 }
 
@@ -93,14 +96,14 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
             }
             world.say_as(Actor::Principal(requester.into()), of_approvals("Policy.request")).outcome.unwrap();
             let mut approve = of_approvals("Policy.decide");
-            if let Command::Policy(PolicyOrder::Decide(decision)) = &mut approve {
+            if let Command::Policy(PolicyCommand::Decide(decision)) = &mut approve {
                 decision.approve = true;
             }
             let outcome = world.say_as(Actor::Principal(approver.into()), approve).outcome;
             assert!(format!("{outcome:?}").contains(expected), "{expected}: {outcome:?}");
             if outcome.is_ok() && approver == VERA {
                 let refusal = Withdraw::all(&world.state, VERA, "left".into(), true);
-                world.say(Command::Identity(Order::Withdraw(refusal)));
+                world.say(Command::Identity(IdentityCommand::Withdraw(refusal)));
                 assert!(world.state.identities.refused.contains_key(VERA));
                 world.say(sign_in(3, own));
                 assert!(world.state.identities.refused.is_empty());
@@ -125,7 +128,7 @@ fn a_logout_ends_only_the_matching_sessions_that_began_before_it() {
         let logout =
             Logout { subject: subject.map(|byte| [byte; 32]), sid: sid.map(|byte| [byte; 32]), issued_s };
         for withdrawal in logout.withdrawals(&world.state) {
-            world.say(Command::Identity(Order::Withdraw(withdrawal)));
+            world.say(Command::Identity(IdentityCommand::Withdraw(withdrawal)));
         }
         let stored = &world.state.identities;
         let open: Vec<u8> = stored.sessions.values().map(|open| open.secret_hash[0]).collect();

@@ -1,7 +1,7 @@
 //! A revocation ends what the revoked principal has created.
 
 use reeve_domain::access::identity::revocation::{self, Access, Plan, Revoke};
-use reeve_domain::access::identity::{self, Command as Order, enrollment, profile, token};
+use reeve_domain::access::identity::{self, Command as IdentityCommand, enrollment, profile, token};
 use reeve_domain::access::principal::{JoinKind, MintToken};
 use reeve_domain::access::role::Role;
 use reeve_domain::cluster::version::{RELEASE_0_4, RELEASE_0_5, RaiseVersion};
@@ -27,7 +27,7 @@ fn by(world: &mut TestCluster, actor: &str, command: Command) {
 /// Creates a join token, and returns its id.
 fn invite(world: &mut TestCluster, actor: &str, role: Role, who: &str) -> String {
     let token = format!("{:012x}", 0xb000 + world.serial);
-    let order = MintToken {
+    let command = MintToken {
         id: TokenId::parse(&token).unwrap(),
         secret_hash: [9; 32],
         role,
@@ -39,7 +39,7 @@ fn invite(world: &mut TestCluster, actor: &str, role: Role, who: &str) -> String
         former: None,
         external: false,
     };
-    by(world, actor, Command::MintToken(order));
+    by(world, actor, Command::MintToken(command));
     token
 }
 
@@ -50,14 +50,14 @@ fn enroll(world: &mut TestCluster, actor: &str, role: Role, who: &str) {
 }
 
 fn create_token(world: &mut TestCluster, actor: &str, token: &str) {
-    let order = token::Create {
+    let command = token::Create {
         name: name(token),
         secret_hash: [world.serial as u8; 32],
         role: Role::Admin,
         tenants: Default::default(),
         ttl_ms: 600_000,
     };
-    by(world, actor, Command::Identity(Order::CreateToken(order)));
+    by(world, actor, Command::Identity(IdentityCommand::CreateToken(command)));
 }
 
 /// Reads the password of the first tenant. Unless the process stays, it releases the password at once.
@@ -81,7 +81,7 @@ fn order(target: &str, keep: &[&str]) -> Revoke {
 }
 
 fn command(order: Revoke) -> Command {
-    Command::Identity(Order::Revoke(Box::new(order)))
+    Command::Identity(IdentityCommand::Revoke(Box::new(order)))
 }
 
 /// Revokes a principal, and returns the plan that was made before.
@@ -141,7 +141,7 @@ fn everything_that_a_person_created_ends_but_no_agent() {
         oidc: None,
         roots: Default::default(),
     };
-    by(&mut world, "token/script", Command::Identity(Order::CreateEnrollmentToken(Box::new(pods))));
+    by(&mut world, "token/script", Command::Identity(IdentityCommand::CreateEnrollmentToken(Box::new(pods))));
     let unused = [
         (invite(&mut world, "person/vera", Role::Admin, "spare"), JoinKind::ServiceOrPerson),
         (invite(&mut world, "person/vera", Role::Agent, "vn-8"), JoinKind::Agent),

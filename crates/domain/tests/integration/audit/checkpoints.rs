@@ -1,6 +1,6 @@
 //! Tests of audit checkpoints: their schedule, their settings, their signing key, and legal holds on audit records.
 
-use reeve_domain::audit::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
+use reeve_domain::audit::checkpoint::{self, CheckpointCommand, KEY_AAD, Lock, SigningKey, Written};
 use reeve_domain::backup::{self, policy};
 use reeve_domain::cluster::keys::rewrap;
 use reeve_domain::{Command, Refusal, Revision, Stamp};
@@ -8,16 +8,16 @@ use reeve_domain::{Command, Refusal, Revision, Stamp};
 use crate::backup::fixture::{DAY, HOUR, assert_refused, cluster, tenant};
 use crate::fixture::{TestCluster, name, sealed};
 
-fn configure(retention_days: Option<u32>, every_ms: Option<u64>) -> Order {
-    Order::Configure { retention_days, every_ms, stores: Default::default() }
+fn configure(retention_days: Option<u32>, every_ms: Option<u64>) -> CheckpointCommand {
+    CheckpointCommand::Configure { retention_days, every_ms, stores: Default::default() }
 }
 
-fn key(byte: u8) -> Order {
-    Order::CreateKey(SigningKey { public: [byte; 32], seed: sealed(KEY_AAD) })
+fn key(byte: u8) -> CheckpointCommand {
+    CheckpointCommand::CreateKey(SigningKey { public: [byte; 32], seed: sealed(KEY_AAD) })
 }
 
-fn record(number: u64, at: u64, revision: Revision) -> Order {
-    Order::Record(Written {
+fn record(number: u64, at: u64, revision: Revision) -> CheckpointCommand {
+    CheckpointCommand::Record(Written {
         number,
         at: Stamp(at),
         revision,
@@ -27,24 +27,24 @@ fn record(number: u64, at: u64, revision: Revision) -> Order {
     })
 }
 
-fn fail(error: &str) -> Order {
-    Order::Fail { error: error.into() }
+fn fail(error: &str) -> CheckpointCommand {
+    CheckpointCommand::Fail { error: error.into() }
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Checkpoint.Configure", configure(Some(3_653), Some(60_000))),
-        ("Checkpoint.Request", Order::Request),
+        ("Checkpoint.Request", CheckpointCommand::Request),
         ("Checkpoint.CreateKey", key(1)),
         ("Checkpoint.Record", record(1, 5_000, Revision(7))),
         ("Checkpoint.Fail", fail("the store is full")),
     ];
-    orders.map(|(name, order)| (name, Command::Checkpoint(order))).into()
+    orders.map(|(name, command)| (name, Command::Checkpoint(command))).into()
 }
 
 /// Sends a command, and returns whether it made an audit record.
-fn send(world: &mut TestCluster, order: Order) -> Result<bool, Refusal> {
-    let applied = world.say(Command::Checkpoint(order));
+fn send(world: &mut TestCluster, command: CheckpointCommand) -> Result<bool, Refusal> {
+    let applied = world.say(Command::Checkpoint(command));
     applied.outcome.map(|_| applied.record.is_some())
 }
 
@@ -64,7 +64,7 @@ fn after(world: &mut TestCluster, ms: u64) -> (bool, bool) {
 fn only_a_fleet_that_has_changed_gets_checkpoints() {
     let mut without_store = TestCluster::hospital();
     assert_eq!(after(&mut without_store, DAY), (false, false));
-    assert_refused(send(&mut without_store, Order::Request), "need a backup store");
+    assert_refused(send(&mut without_store, CheckpointCommand::Request), "need a backup store");
 
     let mut world = cluster();
     assert_eq!(world.state.checkpoints.lock(), Lock::NotChecked);
@@ -80,7 +80,10 @@ fn only_a_fleet_that_has_changed_gets_checkpoints() {
 
     world.state.cluster.version = 9;
     assert!(!after(&mut world, 0).0);
-    assert!(matches!(send(&mut world, Order::Request), Err(Refusal::ClusterVersionTooLow { .. })));
+    assert!(matches!(
+        send(&mut world, CheckpointCommand::Request),
+        Err(Refusal::ClusterVersionTooLow { .. })
+    ));
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn a_requested_checkpoint_stays_due_until_written_and_a_failure_is_recorded_once
     let mut world = cluster();
     send(&mut world, key(1)).unwrap();
     let earlier = world.state.revision;
-    send(&mut world, Order::Request).unwrap();
+    send(&mut world, CheckpointCommand::Request).unwrap();
     send(&mut world, record(1, 1_000, earlier)).unwrap();
     assert_eq!(after(&mut world, 0), (true, false));
     assert!(send(&mut world, fail("the store is full")).unwrap());

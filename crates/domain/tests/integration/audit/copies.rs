@@ -2,7 +2,7 @@
 
 use reeve_domain::audit::checkpoint;
 use reeve_domain::audit::store::copy::{Coverage, Report};
-use reeve_domain::audit::store::{Order, Settings, UsedStore, choose, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, Settings, UsedStore, choose, regional};
 use reeve_domain::backup::store::copy::{LAG_MAX_MS, lag};
 use reeve_domain::backup::{self, store};
 use reeve_domain::cluster::version;
@@ -22,7 +22,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 fn copied(coverage: Coverage, error: Option<&str>) -> Command {
     let error = error.map(str::to_owned);
-    Command::AuditStore(Order::Copied(Report { store: name("far"), coverage, error }))
+    Command::AuditStore(AuditStoreCommand::Copied(Report { store: name("far"), coverage, error }))
 }
 
 /// A cluster whose fleet's audit store is `original`, which has the copy `far`.
@@ -30,7 +30,9 @@ fn with_copy(original: &str) -> TestCluster {
     let mut world = cluster();
     world.backup(add_store(original, original)).unwrap();
     world.backup(backup::Command::AddStore(copy("far", original, original))).unwrap();
-    world.say(Command::AuditStore(Order::Use(UsedStore::of(&world.state.backup_stores[&name(original)]))));
+    world.say(Command::AuditStore(AuditStoreCommand::Use(UsedStore::of(
+        &world.state.backup_stores[&name(original)],
+    ))));
     world
 }
 
@@ -51,7 +53,7 @@ fn a_copy_is_behind_until_it_has_the_audit_records() {
     world.say(copied(Coverage::Complete, Some("the original is down")));
     assert_eq!(status(&world), (false, true));
     let stores = Settings { clear_region: Some(name("vn")), ..Settings::default() };
-    world.say(Command::Checkpoint(checkpoint::Order::Configure {
+    world.say(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
         retention_days: None,
         every_ms: None,
         stores,
@@ -66,12 +68,14 @@ fn a_copy_replaces_an_audit_store_which_is_forgotten_only_if_the_copy_has_everyt
     {
         let mut world = with_copy("vn");
         let stores = Settings { regional_store: Some(name("vn")), ..Settings::default() };
-        world.say(Command::Checkpoint(checkpoint::Order::Configure {
+        world.say(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
             retention_days: None,
             every_ms: None,
             stores,
         }));
-        world.say(Command::AuditStore(Order::UseRegional(world.state.audit_store.used[0].clone())));
+        world.say(Command::AuditStore(AuditStoreCommand::UseRegional(
+            world.state.audit_store.used[0].clone(),
+        )));
         world.say(copied(coverage, None));
         let remove = store::Remove { name: name("vn"), force: true, holds_registry_backups: false };
         world.backup(backup::Command::RemoveStore(remove)).unwrap();

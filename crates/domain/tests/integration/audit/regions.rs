@@ -2,7 +2,7 @@
 
 use reeve_domain::audit::checkpoint::{self, Lock};
 use reeve_domain::audit::store::verification::{self, Attempt, Problems};
-use reeve_domain::audit::store::{Order, Settings, UsedStore, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, Settings, UsedStore, regional};
 use reeve_domain::backup::{self, store};
 use reeve_domain::cluster::version::{self, RaiseVersion};
 use reeve_domain::compliance::{self, Outcome};
@@ -15,7 +15,11 @@ use crate::compliance::{assert_line, expect};
 use crate::fixture::{TestCluster, name};
 
 fn configure(stores: Settings) -> Command {
-    Command::Checkpoint(checkpoint::Order::Configure { retention_days: None, every_ms: None, stores })
+    Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
+        retention_days: None,
+        every_ms: None,
+        stores,
+    })
 }
 
 fn assign(world: &mut TestCluster, store: &str) -> Result<(), Refusal> {
@@ -36,13 +40,13 @@ fn chosen(world: &TestCluster, region: &str) -> Result<Option<Name>, String> {
 fn with_fleet_store_in_eu() -> TestCluster {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
-    world.say(Command::AuditStore(Order::Use(used("eu"))));
+    world.say(Command::AuditStore(AuditStoreCommand::Use(used("eu"))));
     world
 }
 
 fn verified(problems: &[&str], error: Option<&str>) -> Command {
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    Command::AuditStore(Order::Verified(Attempt {
+    Command::AuditStore(AuditStoreCommand::Verified(Attempt {
         problems: Problems::of(&problems),
         error: error.map(str::to_owned),
         locks: [(name("vn"), Lock::NotLocked)].into_iter().collect(),
@@ -58,7 +62,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         accept_problems: true,
     };
     vec![
-        ("AuditStore.regional", Command::AuditStore(Order::UseRegional(used("vn")))),
+        ("AuditStore.regional", Command::AuditStore(AuditStoreCommand::UseRegional(used("vn")))),
         ("AuditStore.verified", verified(&["a segment is missing"], Some("a store is down"))),
         ("Checkpoint.Configure.stores", configure(settings)),
     ]
@@ -78,7 +82,7 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     world.say_as(Actor::Controller, raise).outcome.unwrap();
     assert_refused(assign(&mut world, "us"), "there is no store us");
     assign(&mut world, "vn").unwrap();
-    world.say(Command::AuditStore(Order::UseRegional(used("vn"))));
+    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
@@ -107,7 +111,7 @@ fn records_stay_in_their_region_by_default() {
     let mut world = with_fleet_store_in_eu();
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     world.now += HOUR;
-    world.say(Command::AuditStore(Order::UseRegional(used("vn"))));
+    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
     // The tenant is older than its region's assignment, but none of its records has gone to `eu`.
     expect(&world, "residency", Outcome::Passed, "locations are in allowed regions");
 
@@ -117,7 +121,7 @@ fn records_stay_in_their_region_by_default() {
     let remove = store::Remove { name: name("vn"), force: true, holds_registry_backups: false };
     world.backup(backup::Command::RemoveStore(remove)).unwrap();
     assert_eq!(chosen(&world, "vn"), Ok(Some(name("second"))));
-    world.say(Command::AuditStore(Order::UseRegional(used("second"))));
+    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("second"))));
     assert_eq!(regional::present(&world.state).collect::<Vec<_>>(), [(&name("vn"), &used("second"))]);
 }
 

@@ -6,7 +6,7 @@ use reeve_domain::audit::store::layout::PartName;
 use reeve_domain::audit::store::reports::{self, Report, Reports};
 use reeve_domain::audit::store::search::{Event, Filter, Hits, start_of};
 use reeve_domain::audit::store::tenants;
-use reeve_domain::audit::store::{MemberHead, Order, Position, UsedStore, choose};
+use reeve_domain::audit::store::{AuditStoreCommand, MemberHead, Position, UsedStore, choose};
 use reeve_domain::group::ReportMember;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::{Command, Revision, Stamp, audit};
@@ -16,11 +16,11 @@ use crate::fixture::{TestCluster, name};
 
 fn heads(entry: u64) -> Command {
     let head = MemberHead { entry, chain_id: "c".repeat(32), sequence: entry, hash: [7; 32] };
-    Command::AuditStore(Order::Heads([(name("vn-1"), head)].into_iter().collect()))
+    Command::AuditStore(AuditStoreCommand::Heads([(name("vn-1"), head)].into_iter().collect()))
 }
 
 fn forwarded(revision: u64, entry: u64) -> Command {
-    Command::AuditStore(Order::Forwarded(Position {
+    Command::AuditStore(AuditStoreCommand::Forwarded(Position {
         revision: Revision(revision),
         entries: [(name("vn-1"), entry)].into_iter().collect(),
     }))
@@ -28,12 +28,12 @@ fn forwarded(revision: u64, entry: u64) -> Command {
 
 fn use_store(store: &str) -> Command {
     let (name, url) = (name(store), format!("file:///mnt/{store}"));
-    Command::AuditStore(Order::Use(UsedStore { name, url }))
+    Command::AuditStore(AuditStoreCommand::Use(UsedStore { name, url }))
 }
 
 fn broken() -> Command {
     let (member, detail) = (name("vn-1"), "segments 2 to 3 are missing".to_owned());
-    Command::AuditStore(Order::Break { member, detail })
+    Command::AuditStore(AuditStoreCommand::Break { member, detail })
 }
 
 /// Sample commands, each with the name of its golden file.

@@ -185,7 +185,7 @@ impl TestCluster {
         skip_drill: bool,
     ) -> Result<OperationId, Refusal> {
         let operation = self.next_operation();
-        let order = Delete {
+        let command = Delete {
             tenant: tenant(number),
             operation: operation.clone(),
             drop_slots: false,
@@ -195,7 +195,7 @@ impl TestCluster {
             skip_backup,
             skip_drill,
         };
-        self.say(Command::DeleteTenant(order)).outcome.map(|_| operation)
+        self.say(Command::DeleteTenant(command)).outcome.map(|_| operation)
     }
 
     pub fn start_undelete(&mut self, former: u64, new: u64) -> Result<OperationId, Refusal> {

@@ -16,9 +16,9 @@ fn chosen(world: &TestCluster) -> Vec<&str> {
 }
 
 fn allow(world: &mut TestCluster, store: &str, region: &str, may_hold: bool) {
-    let order =
+    let command =
         store::Add { registry_backups: Some(may_hold), pitr_days: None, ..folder_store(store, region) };
-    world.backup(Command::AddStore(order)).unwrap();
+    world.backup(Command::AddStore(command)).unwrap();
 }
 
 /// Whether `change` makes a backup due at once. Also checks that the change makes a backup due after an hour.

@@ -21,8 +21,8 @@ fn text(found: Option<Consequence>) -> String {
 }
 
 /// The caller may not see tenant 2.
-fn by_policy(world: &TestCluster, order: &Update) -> String {
-    text(shortened::by_policy(&world.state, order, &|id| *id != tenant(2), Stamp(world.now)))
+fn by_policy(world: &TestCluster, command: &Update) -> String {
+    text(shortened::by_policy(&world.state, command, &|id| *id != tenant(2), Stamp(world.now)))
 }
 
 #[test]

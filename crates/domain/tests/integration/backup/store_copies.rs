@@ -148,7 +148,7 @@ fn only_a_members_first_answer_to_a_check_counts() {
 fn a_copy_needs_a_separate_location_and_exactly_one_original_in_the_same_region() {
     let mut world = with_copy();
     let (url, pitr_days) = ("file:///mnt/vn".to_owned(), Some(3));
-    for (order, why) in [
+    for (command, why) in [
         (copy("x", "nowhere", "vn"), "no backup store nowhere"),
         (copy("x", "vn", "eu"), "is in region vn"),
         (copy("x", "far", "vn"), "is a copy itself"),
@@ -158,12 +158,12 @@ fn a_copy_needs_a_separate_location_and_exactly_one_original_in_the_same_region(
         (store::Add { url, ..copy("x", "vn", "vn") }, "a place of its own"),
         (store::Add { pitr_days, ..folder_store("far", "vn") }, "window of its original"),
     ] {
-        assert_refused(world.backup(Command::AddStore(order)), why);
+        assert_refused(world.backup(Command::AddStore(command)), why);
     }
     // After the settings of both stores change, `far` is still a copy and has the same restore window as `wal`.
     for (store, pitr_days) in [("far", None), ("wal", pitr_days)] {
-        let order = store::Add { pitr_days, ..folder_store(store, "vn") };
-        world.backup(Command::AddStore(order)).unwrap();
+        let command = store::Add { pitr_days, ..folder_store(store, "vn") };
+        world.backup(Command::AddStore(command)).unwrap();
     }
     assert_eq!(world.state.backup_stores[&name("far")].pitr_days, 3);
     assert_eq!(store::current(&world.state, &name("vn")).unwrap().name, name("wal"));

@@ -2,7 +2,7 @@
 
 use reeve_domain::access::principal::Validity;
 use reeve_domain::access::role::Role;
-use reeve_domain::cluster::ca::{self, Gate, Hierarchy, Order, Renew};
+use reeve_domain::cluster::ca::{self, CaCommand, Gate, Hierarchy, Renew};
 use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 
 use crate::backup::fixture::assert_refused;
@@ -11,8 +11,8 @@ use crate::fixture::{TestCluster, sealed};
 const GATE: Gate = Gate { settle_ms: 60_000, force: false };
 const FORCE: Gate = Gate { force: true, ..GATE };
 
-fn start() -> Order {
-    Order::Start(Hierarchy {
+fn start() -> CaCommand {
+    CaCommand::Start(Hierarchy {
         root_pem: "+new".into(),
         root_key: Some(sealed("new root")),
         issuing_chain_pem: "new chain".into(),
@@ -20,8 +20,8 @@ fn start() -> Order {
     })
 }
 
-fn renew(replaces: &str, keep: bool) -> Order {
-    Order::Renew(Renew {
+fn renew(replaces: &str, keep: bool) -> CaCommand {
+    CaCommand::Renew(Renew {
         replaces_pem: replaces.into(),
         issuing_chain_pem: "renewed".into(),
         issuing_key: sealed("renewed"),
@@ -32,18 +32,18 @@ fn renew(replaces: &str, keep: bool) -> Order {
 /// One command of each kind. If they are sent in this order, the first is refused and the others are accepted.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
-        ("Ca.Finish", Order::Finish(GATE)),
+        ("Ca.Finish", CaCommand::Finish(GATE)),
         ("Ca.Renew", renew("chain", true)),
         ("Ca.Start", start()),
-        ("Ca.Confirm", Order::Confirm(Revision(1))),
-        ("Ca.Switch", Order::Switch(FORCE)),
-        ("Ca.Revert", Order::Revert(GATE)),
+        ("Ca.Confirm", CaCommand::Confirm(Revision(1))),
+        ("Ca.Switch", CaCommand::Switch(FORCE)),
+        ("Ca.Revert", CaCommand::Revert(GATE)),
     ];
-    orders.map(|(name, order)| (name, Command::Ca(order))).into()
+    orders.map(|(name, command)| (name, Command::Ca(command))).into()
 }
 
-fn send(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
-    world.say(Command::Ca(order)).outcome.map(drop)
+fn send(world: &mut TestCluster, command: CaCommand) -> Result<(), Refusal> {
+    world.say(Command::Ca(command)).outcome.map(drop)
 }
 
 fn behind(world: &TestCluster) -> Vec<String> {
@@ -51,7 +51,7 @@ fn behind(world: &TestCluster) -> Vec<String> {
 }
 
 fn confirm(world: &mut TestCluster, id: &str, stage: Revision) {
-    let applied = world.say_as(Actor::Principal(id.to_owned()), Command::Ca(Order::Confirm(stage)));
+    let applied = world.say_as(Actor::Principal(id.to_owned()), Command::Ca(CaCommand::Confirm(stage)));
     applied.outcome.unwrap();
 }
 
@@ -81,22 +81,22 @@ fn a_renewal_replaces_only_the_issuing_ca_that_it_names() {
 #[test]
 fn each_step_of_a_rotation_waits_until_no_principal_would_lose_access() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
-    assert_refused(send(&mut world, Order::Switch(FORCE)), "no rotation");
+    assert_refused(send(&mut world, CaCommand::Switch(FORCE)), "no rotation");
     send(&mut world, start()).unwrap();
     assert_eq!(trust(&world), ("root+new", "chain"));
     assert_refused(send(&mut world, start()), "in progress");
-    assert_refused(send(&mut world, Order::Finish(FORCE)), "does not issue");
-    assert_refused(send(&mut world, Order::Switch(GATE)), "1 more");
+    assert_refused(send(&mut world, CaCommand::Finish(FORCE)), "does not issue");
+    assert_refused(send(&mut world, CaCommand::Switch(GATE)), "1 more");
     let trusting = world.state.ca.roots_changed;
     catch_up(&mut world);
-    assert_refused(send(&mut world, Order::Switch(GATE)), "retry in");
+    assert_refused(send(&mut world, CaCommand::Switch(GATE)), "retry in");
     world.mint("00000000beef", Role::Service, "lab", None).outcome.unwrap();
-    assert_refused(send(&mut world, Order::Switch(GATE)), "join token for lab");
+    assert_refused(send(&mut world, CaCommand::Switch(GATE)), "join token for lab");
     world.now += 600_001;
-    send(&mut world, Order::Switch(GATE)).unwrap();
+    send(&mut world, CaCommand::Switch(GATE)).unwrap();
     assert_eq!(trust(&world), ("+newroot", "new chain"));
     assert_eq!(world.state.cluster.issuing_key, Some(sealed("new issuing")));
-    assert_refused(send(&mut world, Order::Switch(FORCE)), "issues already");
+    assert_refused(send(&mut world, CaCommand::Switch(FORCE)), "issues already");
 
     // A confirmation of the previous stage does not count. A principal with an expired certificate is not waited for.
     let (vn, eu) = ("spiffe://hospital/agent/vn-1", "spiffe://hospital/agent/eu-1");
@@ -104,15 +104,15 @@ fn each_step_of_a_rotation_waits_until_no_principal_would_lose_access() {
     let expired = Validity { issued: Stamp(0), expires: Stamp(1) };
     world.state.certificates.insert(eu.to_owned(), expired);
     assert!(behind(&world).contains(&vn.to_owned()) && !behind(&world).contains(&eu.to_owned()));
-    assert_refused(send(&mut world, Order::Finish(GATE)), vn);
+    assert_refused(send(&mut world, CaCommand::Finish(GATE)), vn);
     catch_up(&mut world);
     world.now += GATE.settle_ms;
-    send(&mut world, Order::Finish(GATE)).unwrap();
+    send(&mut world, CaCommand::Finish(GATE)).unwrap();
     assert_eq!(trust(&world), ("+new", "new chain"));
     let ca = &world.state.ca;
     assert_eq!((&ca.root_key, ca.retired_roots_pem.as_str()), (&Some(sealed("new root")), "root"));
     assert!(behind(&world).is_empty());
-    assert_refused(send(&mut world, Order::Revert(FORCE)), "no rotation");
+    assert_refused(send(&mut world, CaCommand::Revert(FORCE)), "no rotation");
 }
 
 #[test]
@@ -120,17 +120,17 @@ fn a_revert_restores_the_old_ca_at_once_and_drops_the_new_root_last() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let before = world.state.cluster.clone();
     send(&mut world, start()).unwrap();
-    send(&mut world, Order::Revert(GATE)).unwrap();
+    send(&mut world, CaCommand::Revert(GATE)).unwrap();
     assert_eq!((&world.state.cluster, world.state.ca.retired_roots_pem.as_str()), (&before, ""));
 
     send(&mut world, start()).unwrap();
     for _ in 0..2 {
-        send(&mut world, Order::Switch(FORCE)).unwrap();
-        send(&mut world, Order::Revert(GATE)).unwrap();
+        send(&mut world, CaCommand::Switch(FORCE)).unwrap();
+        send(&mut world, CaCommand::Revert(GATE)).unwrap();
         assert_eq!(trust(&world), ("root+new", "chain"));
     }
-    assert_refused(send(&mut world, Order::Revert(GATE)), "would cut off");
-    send(&mut world, Order::Revert(FORCE)).unwrap();
+    assert_refused(send(&mut world, CaCommand::Revert(GATE)), "would cut off");
+    send(&mut world, CaCommand::Revert(FORCE)).unwrap();
     assert_eq!((&world.state.cluster, &world.state.ca.root_key), (&before, &None));
     assert_eq!(world.state.ca.retired_roots_pem, "+new");
 }
@@ -138,14 +138,16 @@ fn a_revert_restores_the_old_ca_at_once_and_drops_the_new_root_last() {
 #[test]
 fn a_step_has_a_consequence_until_everyone_has_caught_up_and_the_stage_has_settled() {
     let mut world = TestCluster::with_regions(&["vn"]);
-    let found = |world: &TestCluster, order: Order| {
-        ca::consequence(&world.state, Stamp(world.now), &order).map(|one| one.description).unwrap_or_default()
+    let found = |world: &TestCluster, command: CaCommand| {
+        ca::consequence(&world.state, Stamp(world.now), &command)
+            .map(|one| one.description)
+            .unwrap_or_default()
     };
     send(&mut world, start()).unwrap();
-    assert!(found(&world, Order::Switch(FORCE)).contains("agent/vn-1"));
-    assert_eq!(found(&world, Order::Revert(GATE)), "");
+    assert!(found(&world, CaCommand::Switch(FORCE)).contains("agent/vn-1"));
+    assert_eq!(found(&world, CaCommand::Revert(GATE)), "");
     catch_up(&mut world);
-    assert!(found(&world, Order::Switch(GATE)).contains("s more"));
+    assert!(found(&world, CaCommand::Switch(GATE)).contains("s more"));
     world.now += GATE.settle_ms;
-    assert_eq!(found(&world, Order::Switch(GATE)), "");
+    assert_eq!(found(&world, CaCommand::Switch(GATE)), "");
 }

@@ -7,8 +7,8 @@ use reeve_domain::backup::wal_archive;
 use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::cluster::keys::rewrap::{self, Rewrap, Rewrapped};
 use reeve_domain::cluster::keys::{
-    self, Auth, FormerFile, KeyInfo, Kind, NodeReport, Order, Provider, ProviderKind, Purpose, Recovery,
-    Ring, envelopes, needs,
+    self, Auth, FormerFile, KeyInfo, KeysCommand, Kind, NodeReport, Provider, ProviderKind, Purpose,
+    Recovery, Ring, envelopes, needs,
 };
 use reeve_domain::group::ReportMember;
 use reeve_domain::machine::frozen_text::STILL_NEEDED;
@@ -19,8 +19,8 @@ use crate::backup::fixture::assert_refused;
 use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name, sealed};
 
-fn say(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
-    world.say(Command::Keys(order)).outcome.map(drop)
+fn say(world: &mut TestCluster, command: KeysCommand) -> Result<(), Refusal> {
+    world.say(Command::Keys(command)).outcome.map(drop)
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
@@ -58,7 +58,7 @@ fn next(state: &State, added: &[(&str, Kind)]) -> Ring {
 
 fn stage(world: &mut TestCluster, ring: Ring) -> Result<(), Refusal> {
     let (purpose, ring) = (Purpose::Rotate, Arc::new(ring));
-    say(world, Order::Stage { purpose, ring })
+    say(world, KeysCommand::Stage { purpose, ring })
 }
 
 fn report_nodes(world: &mut TestCluster) {
@@ -69,14 +69,14 @@ fn report_nodes(world: &mut TestCluster) {
     };
     for node in world.state.nodes.clone().keys().copied() {
         let report = report.clone();
-        say(world, Order::ReportNode { node, report }).unwrap();
+        say(world, KeysCommand::ReportNode { node, report }).unwrap();
     }
 }
 
 fn activate(world: &mut TestCluster) {
     report_nodes(world);
     let generation = world.state.keys.generation;
-    say(world, Order::Activate { generation }).unwrap();
+    say(world, KeysCommand::Activate { generation }).unwrap();
 }
 
 fn rotate(world: &mut TestCluster, added: &[(&str, Kind)]) {
@@ -93,14 +93,14 @@ fn retire(world: &mut TestCluster, id: &str) -> Result<(), Refusal> {
 
 fn report_stores(world: &mut TestCluster, agent: &str, error: &str) {
     for store in world.state.backup_stores.clone().keys().cloned() {
-        let order = Order::ReportStore {
+        let command = KeysCommand::ReportStore {
             agent: name(agent),
             store,
             generation: world.state.keys.generation,
             unreadable: 1,
             error: error.into(),
         };
-        say(world, order).unwrap();
+        say(world, command).unwrap();
     }
 }
 
@@ -123,8 +123,8 @@ fn rewrap_all(mut state: State, kid: &str, mut commit: impl FnMut(Rewrap) -> Sta
 }
 
 fn rewrap_world(world: &mut TestCluster, kid: &str) {
-    rewrap_all(world.state.clone(), kid, |order| {
-        say(world, Order::Rewrap(order)).unwrap();
+    rewrap_all(world.state.clone(), kid, |command| {
+        say(world, KeysCommand::Rewrap(command)).unwrap();
         world.state.clone()
     });
 }
@@ -179,7 +179,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         secrets: vec![Rewrapped { nonce: vec![1; 12], sealed: sealed("audit_key/t") }],
     };
     let report = NodeReport { staged: 2, active: 1, error: "sealed".into(), key_file: "root.key".into() };
-    let store = Order::ReportStore {
+    let store = KeysCommand::ReportStore {
         agent: name("vn-1"),
         store: name("vn"),
         generation: 1,
@@ -187,16 +187,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         error: "denied".into(),
     };
     let orders = [
-        ("Keys", Order::Stage { purpose, ring }),
-        ("Keys.activate", Order::Activate { generation: 1 }),
-        ("Keys.cancel", Order::Cancel),
-        ("Keys.rewrap", Order::Rewrap(rewrap)),
-        ("Keys.node", Order::ReportNode { node: NodeId(1), report }),
+        ("Keys", KeysCommand::Stage { purpose, ring }),
+        ("Keys.activate", KeysCommand::Activate { generation: 1 }),
+        ("Keys.cancel", KeysCommand::Cancel),
+        ("Keys.rewrap", KeysCommand::Rewrap(rewrap)),
+        ("Keys.node", KeysCommand::ReportNode { node: NodeId(1), report }),
         ("Keys.store", store),
-        ("Keys.provider", Order::ReportProvider { node: NodeId(1), error: "sealed".into() }),
-        ("Keys.schedule", Order::SetSchedule { every_ms: 60_000 }),
+        ("Keys.provider", KeysCommand::ReportProvider { node: NodeId(1), error: "sealed".into() }),
+        ("Keys.schedule", KeysCommand::SetSchedule { every_ms: 60_000 }),
     ];
-    orders.map(|(name, order)| (name, Command::Keys(order))).into()
+    orders.map(|(name, command)| (name, Command::Keys(command))).into()
 }
 
 /// Adds a key rotation to the log that `crate::full_log` builds.
@@ -292,20 +292,20 @@ fn a_ring_takes_effect_when_every_node_has_decrypted_it() {
     assert_refused(stage(&mut world, ring.clone()), "reeve key cancel");
 
     let report = NodeReport { error: "Vault is sealed".into(), ..NodeReport::default() };
-    let of = |node| Order::ReportNode { node: NodeId(node), report: report.clone() };
+    let of = |node| KeysCommand::ReportNode { node: NodeId(node), report: report.clone() };
     say(&mut world, of(1)).unwrap();
     assert_refused(say(&mut world, of(9)), "no node 9");
-    say(&mut world, Order::Activate { generation: 1 }).unwrap();
+    say(&mut world, KeysCommand::Activate { generation: 1 }).unwrap();
     assert_eq!(waits(&world), "node 1 to open the new ring: Vault is sealed");
     report_nodes(&mut world);
     assert_eq!(waits(&world), "the leader to activate the new ring");
 
-    say(&mut world, Order::Cancel).unwrap();
+    say(&mut world, KeysCommand::Cancel).unwrap();
     assert_refused(stage(&mut world, ring), "send it again");
     let ring = next(&world.state, &[("k2", Kind::Root)]);
     stage(&mut world, ring).unwrap();
     for generation in [1, 2] {
-        say(&mut world, Order::Activate { generation }).unwrap();
+        say(&mut world, KeysCommand::Activate { generation }).unwrap();
         assert!(world.state.keys.ring.is_none(), "the node has decrypted only the cancelled ring");
     }
     activate(&mut world);
@@ -358,7 +358,7 @@ fn a_rewrap_never_undoes_a_later_change() {
     assert!(!late.tenants.is_empty());
     rewrap_world(&mut world, "k3");
     let before = world.state.revision;
-    say(&mut world, Order::Rewrap(late)).unwrap();
+    say(&mut world, KeysCommand::Rewrap(late)).unwrap();
     assert_eq!(world.state.revision, before);
     assert!(rewrap::plan(&world.state, "k4", None, |_| None).secrets.is_empty());
 }
@@ -405,16 +405,16 @@ fn the_key_provider_can_change_only_after_a_recovery_key_exists() {
 #[test]
 fn the_next_rotation_is_due_one_interval_after_the_last_rotation() {
     let mut world = cluster();
-    assert_refused(say(&mut world, Order::SetSchedule { every_ms: 1 }), "at least one minute");
-    say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();
+    assert_refused(say(&mut world, KeysCommand::SetSchedule { every_ms: 1 }), "at least one minute");
+    say(&mut world, KeysCommand::SetSchedule { every_ms: 60_000 }).unwrap();
     let due = world.state.clock.plus_millis(60_000);
     world.now += 1_000;
-    say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();
+    say(&mut world, KeysCommand::SetSchedule { every_ms: 60_000 }).unwrap();
     assert_eq!(keys::next_rotation(&world.state), Some(due));
     assert_eq!([Stamp(0), due].map(|now| needs::overdue(&world.state, now).len()), [0, 1]);
     rotate(&mut world, &[("k2", Kind::Root)]);
     assert_eq!(keys::next_rotation(&world.state), Some(Stamp(65_000)));
-    say(&mut world, Order::SetSchedule { every_ms: 0 }).unwrap();
+    say(&mut world, KeysCommand::SetSchedule { every_ms: 0 }).unwrap();
     assert_eq!(keys::next_rotation(&world.state), None);
 }
 

@@ -33,7 +33,7 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
     world.mint(token, Role::Node, "node", None);
     let node =
         NodeAddresses { api: format!("127.0.0.1:740{port}"), peer: format!("127.0.0.1:741{port}"), known };
-    let order = RedeemToken {
+    let command = RedeemToken {
         id: TokenId::parse(token).unwrap(),
         secret_hash: [9; 32],
         csr_hash: [port; 32],
@@ -41,12 +41,12 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
         expect: JoinKind::Node,
         external: false,
     };
-    world.say_as(Actor::Joiner, Command::RedeemToken(order))
+    world.say_as(Actor::Joiner, Command::RedeemToken(command))
 }
 
 fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
-    let order = RaiseVersion { to, known: known(of) };
-    world.say_as(Actor::Controller, Command::RaiseVersion(order))
+    let command = RaiseVersion { to, known: known(of) };
+    world.say_as(Actor::Controller, Command::RaiseVersion(command))
 }
 
 /// A running node has the tenants' hashes cached, but a node that has just restarted does not. Both nodes must still
@@ -57,7 +57,7 @@ fn a_restart_does_not_change_audit_records_either_before_or_after_a_version_rais
     world.state.cluster.version = version::OLDEST;
     world.create(1, "cho-ray", "vn", None);
     let rename = |world: &mut TestCluster, to: &str| {
-        let order = Update {
+        let command = Update {
             tenant: world.state.find_tenant("cho-ray").unwrap().id.clone(),
             etag: String::new(),
             display_name: Some(to.to_owned()),
@@ -65,7 +65,7 @@ fn a_restart_does_not_change_audit_records_either_before_or_after_a_version_rais
             settings: None,
             claims: None,
         };
-        let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(order));
+        let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(command));
         let stored = rmp_serde::to_vec_named(&world.state).unwrap();
         let restarted = apply(&mut rmp_serde::from_slice(&stored).unwrap(), &entry);
         assert!(restarted.record.is_some(), "{restarted:?}");

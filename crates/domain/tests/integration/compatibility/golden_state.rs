@@ -48,7 +48,7 @@ fn busy() -> State {
     world.say(Command::FenceGroup { group: name("eu-1") });
     world.up("vn-1", false);
     world.mint("00000000000b", Role::Node, "node", None);
-    let order = RedeemToken {
+    let command = RedeemToken {
         id: TokenId::parse("00000000000b").unwrap(),
         secret_hash: [9; 32],
         csr_hash: [1; 32],
@@ -60,7 +60,7 @@ fn busy() -> State {
         expect: JoinKind::Node,
         external: false,
     };
-    world.say_as(Actor::Joiner, Command::RedeemToken(order));
+    world.say_as(Actor::Joiner, Command::RedeemToken(command));
     world.mint("00000000000c", Role::Service, "portal", None);
     world.witness(&tenant);
     let grant = |serial: u64| ObservedFinding {

@@ -45,8 +45,8 @@ fn every_state_of_the_full_log_is_reassembled_exactly() {
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=150 {
-        let order = world.order(number, &format!("clinic-{number}"), "vn", None);
-        world.ask(&format!("r-{number}"), 1, Command::CreateTenant(order));
+        let command = world.order(number, &format!("clinic-{number}"), "vn", None);
+        world.ask(&format!("r-{number}"), 1, Command::CreateTenant(command));
     }
     let mut state = world.state;
     let key = |number: u64| reeve_domain::machine::request::Key {

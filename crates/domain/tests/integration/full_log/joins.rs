@@ -46,7 +46,7 @@ pub fn joins(world: &mut TestCluster) {
     }
     let node = |world: &mut TestCluster, token: &str, node: Option<NodeAddresses>| {
         world.mint(token, Role::Node, "node", None);
-        let order = RedeemToken {
+        let command = RedeemToken {
             id: TokenId::parse(token).unwrap(),
             secret_hash: [9; 32],
             csr_hash: [1; 32],
@@ -54,7 +54,7 @@ pub fn joins(world: &mut TestCluster) {
             expect: JoinKind::Node,
             external: false,
         };
-        world.say_as(Actor::Joiner, Command::RedeemToken(order));
+        world.say_as(Actor::Joiner, Command::RedeemToken(command));
     };
     let at =
         |known| Some(NodeAddresses { api: "127.0.0.1:7410".into(), peer: "127.0.0.1:7411".into(), known });
@@ -65,7 +65,7 @@ pub fn joins(world: &mut TestCluster) {
 
     // A token can be redeemed by only one client, and only before it expires.
     let mint = |change: &dyn Fn(&mut MintToken)| {
-        let mut order = MintToken {
+        let mut command = MintToken {
             id: TokenId::parse("0000000000c1").unwrap(),
             secret_hash: [9; 32],
             role: Role::Service,
@@ -77,15 +77,15 @@ pub fn joins(world: &mut TestCluster) {
             former: None,
             external: false,
         };
-        change(&mut order);
-        Command::MintToken(order)
+        change(&mut command);
+        Command::MintToken(command)
     };
-    world.say(mint(&|order| order.ttl_ms = 0));
-    world.say(mint(&|order| order.role = Role::Agent));
-    world.say(mint(&|order| order.region = Some(name("mars"))));
-    world.say(mint(&|order| order.tenants = BTreeSet::from([tenant(99)])));
+    world.say(mint(&|command| command.ttl_ms = 0));
+    world.say(mint(&|command| command.role = Role::Agent));
+    world.say(mint(&|command| command.region = Some(name("mars"))));
+    world.say(mint(&|command| command.tenants = BTreeSet::from([tenant(99)])));
     world.say(mint(&|_| {}));
-    world.say(mint(&|order| order.secret_hash = [8; 32]));
+    world.say(mint(&|command| command.secret_hash = [8; 32]));
     for (secret, csr) in [(8, 1), (9, 1), (9, 2)] {
         world.redeem("0000000000c1", secret, csr, JoinKind::ServiceOrPerson);
     }
@@ -95,10 +95,10 @@ pub fn joins(world: &mut TestCluster) {
         ("0000000000c4", Role::Agent, "vn-2", Some("vn-1"), JoinKind::Agent),
     ];
     for (id, role, who, group, expect) in odd {
-        world.say(mint(&|order| {
-            (order.id, order.role, order.name) = (TokenId::parse(id).unwrap(), role, name(who));
-            order.region = group.map(|_| name("vn"));
-            order.group = group.map(name);
+        world.say(mint(&|command| {
+            (command.id, command.role, command.name) = (TokenId::parse(id).unwrap(), role, name(who));
+            command.region = group.map(|_| name("vn"));
+            command.group = group.map(name);
         }));
         world.redeem(id, 9, 1, expect);
     }

@@ -2,7 +2,7 @@
 
 use reeve_domain::Command;
 use reeve_domain::machine::operation::Outcome;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::rollout::Action;
 
 use crate::backup::fixture::announce;
@@ -29,11 +29,11 @@ pub fn code(world: &mut TestCluster) {
     world.say(upload("r1"));
     let mut first = exec::order(2, "r1");
     first.start.channel = name("code");
-    let first = Order::ExecRollout(Box::new(first));
+    let first = MigrationCommand::ExecRollout(Box::new(first));
     world.say(Command::Migration(first)).outcome.unwrap();
-    if let Order::BuildTemplate(mut next) = exec::build(world, 850, "r2") {
+    if let MigrationCommand::BuildTemplate(mut next) = exec::build(world, 850, "r2") {
         next.create.channel = name("code");
-        world.say(Command::Migration(Order::BuildTemplate(next)));
+        world.say(Command::Migration(MigrationCommand::BuildTemplate(next)));
     }
     while world.report(&world.operation(850), Outcome::Done).is_some_and(|applied| applied.outcome.is_ok()) {}
 }

@@ -90,19 +90,19 @@ fn done(world: &mut TestCluster, serial: u64) {
 fn tenants(world: &mut TestCluster) {
     world.create(1, "cho-ray", "vn", Some("cho-ray.vn"));
     let refused: [&dyn Fn(&mut Create); 8] = [
-        &|order| order.id = tenant(1),
-        &|order| order.operation = operation(1),
-        &|order| order.slug = Slug::parse("cho-ray").unwrap(),
-        &|order| order.regions = vec![name("mars")],
-        &|order| order.regions = vec![name("us")],
-        &|order| order.regions = vec![],
-        &|order| order.connections_max = 0,
-        &|order| order.labels = (0..65).map(|n| (n.to_string(), String::new())).collect(),
+        &|command| command.id = tenant(1),
+        &|command| command.operation = operation(1),
+        &|command| command.slug = Slug::parse("cho-ray").unwrap(),
+        &|command| command.regions = vec![name("mars")],
+        &|command| command.regions = vec![name("us")],
+        &|command| command.regions = vec![],
+        &|command| command.connections_max = 0,
+        &|command| command.labels = (0..65).map(|n| (n.to_string(), String::new())).collect(),
     ];
     for change in refused {
-        let mut order = world.order(2, "bach-mai", "vn", None);
-        change(&mut order);
-        world.say(Command::CreateTenant(order));
+        let mut command = world.order(2, "bach-mai", "vn", None);
+        change(&mut command);
+        world.say(Command::CreateTenant(command));
     }
     // One onboarding succeeds, one fails and is rolled back, and one gets stuck.
     let first = world.report_of(&operation(1), Outcome::Done).unwrap();

@@ -4,7 +4,7 @@ use reeve_domain::access::principal::JoinKind;
 use reeve_domain::backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::group::encryption::{self, Folder, Order, Report, Status, Subject};
+use reeve_domain::group::encryption::{self, EncryptionCommand, Folder, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::monitoring::alert;
 use reeve_domain::relocation::{Command as Relocation, move_tenant};
@@ -21,11 +21,14 @@ fn report(data: Status, wal: Status) -> Report {
 }
 
 fn attest(member: &str, evidence: Option<&str>) -> Command {
-    Command::Encryption(Order::Attest { member: name(member), evidence: evidence.map(str::to_owned) })
+    Command::Encryption(EncryptionCommand::Attest {
+        member: name(member),
+        evidence: evidence.map(str::to_owned),
+    })
 }
 
 fn require(subject: Subject, required: bool, force: bool) -> Command {
-    Command::Encryption(Order::Require { subject, required, force })
+    Command::Encryption(EncryptionCommand::Require { subject, required, force })
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
@@ -63,8 +66,8 @@ fn status(world: &TestCluster, group: &str) -> Status {
 }
 
 fn create(world: &mut TestCluster, number: u64, encrypted: bool) -> Result<String, Refusal> {
-    let order = Create { encrypted, ..world.order(number, &format!("new-{number}"), "vn", None) };
-    send(world, Command::CreateTenant(order))?;
+    let command = Create { encrypted, ..world.order(number, &format!("new-{number}"), "vn", None) };
+    send(world, Command::CreateTenant(command))?;
     Ok(world.state.tenants[&tenant(number)].placement.group.to_string())
 }
 

@@ -81,13 +81,13 @@ fn plan(world: &TestCluster, reported: &[(&str, Role, u64)]) -> Option<Transitio
 }
 
 fn commit(world: &mut TestCluster, transition: Transition) -> Applied {
-    let order = Advance {
+    let command = Advance {
         group: name("rds"),
         planned_at: rds(&world.state).modified,
         transition,
         unlogged_loss: None,
     };
-    world.say_as(Actor::Controller, Command::AdvanceReplication(order))
+    world.say_as(Actor::Controller, Command::AdvanceReplication(command))
 }
 
 fn hand_over(to: &str, cause: Cause) -> Transition {

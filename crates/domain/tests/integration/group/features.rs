@@ -114,7 +114,7 @@ fn office() -> Vec<Cidr> {
 
 fn allow(world: &mut TestCluster) -> Result<OperationId, Refusal> {
     let operation = world.next_operation();
-    let order = SetAllowlist {
+    let command = SetAllowlist {
         tenant: tenant(1),
         operation: operation.clone(),
         etag: String::new(),
@@ -122,11 +122,11 @@ fn allow(world: &mut TestCluster) -> Result<OperationId, Refusal> {
         turn: queued(),
         ends_all: false,
     };
-    say(world, Command::SetAllowlist(order)).map(|()| operation)
+    say(world, Command::SetAllowlist(command)).map(|()| operation)
 }
 
 fn set_quota(world: &mut TestCluster, blocks_growth: bool) -> Result<(), Refusal> {
-    let order = Set {
+    let command = Set {
         update: Update {
             tenant: tenant(1),
             etag: String::new(),
@@ -140,7 +140,7 @@ fn set_quota(world: &mut TestCluster, blocks_growth: bool) -> Result<(), Refusal
         connections: None,
         quota: Some(SetQuota { quota: Some(Quota { bytes: 1 << 30, blocks_growth }), size_bytes: None }),
     };
-    say(world, Command::Usage(usage::Order::SetLimits(Box::new(order))))
+    say(world, Command::Usage(usage::UsageCommand::SetLimits(Box::new(command))))
 }
 
 fn audit_tables(world: &mut TestCluster) -> Result<(), Refusal> {
@@ -233,9 +233,9 @@ fn a_missing_feature_cannot_be_enabled_and_blocks_moves_of_tenants_that_need_it(
 fn an_allowlist_change_queued_after_a_move_to_an_external_group_is_undone() {
     let mut world = world(&["pg_dump"]);
     let scan = world.next_operation();
-    let order =
+    let command =
         reeve_domain::tenant::isolation::Scan { tenant: tenant(1), operation: scan.clone(), turn: queued() };
-    say(&mut world, Command::ScanTenant(order)).unwrap();
+    say(&mut world, Command::ScanTenant(command)).unwrap();
     let moving = start_move(&mut world, EXTERNAL).unwrap();
     let allowing = allow(&mut world).unwrap();
     assert_eq!(world.finish(&scan), Status::Done);
@@ -250,9 +250,9 @@ fn an_allowlist_change_queued_after_a_move_to_an_external_group_is_undone() {
 fn placement_skips_an_unsuitable_group_and_gives_the_reason_if_no_group_is_left() {
     let mut world = world(&["pg_dump"]);
     let place = |world: &mut TestCluster, number: u64, allowlist: Vec<Cidr>, encrypted: bool| {
-        let mut order = world.order(number, &format!("t{number}"), "vn", None);
-        (order.allowlist, order.encrypted) = (allowlist, encrypted);
-        say(world, Command::CreateTenant(order))?;
+        let mut command = world.order(number, &format!("t{number}"), "vn", None);
+        (command.allowlist, command.encrypted) = (allowlist, encrypted);
+        say(world, Command::CreateTenant(command))?;
         Ok::<_, Refusal>(world.state.tenants[&tenant(number)].placement.group.to_string())
     };
     assert_eq!(place(&mut world, 10, office(), false), Ok("vn-1".to_owned()));
@@ -274,8 +274,10 @@ fn placement_skips_an_unsuitable_group_and_gives_the_reason_if_no_group_is_left(
     assert_refused(copied, &refusal_of(Feature::Allowlists));
 
     assert_refused(place(&mut world, 14, Vec::new(), true), "its disks are the provider's");
-    let attest =
-        encryption::Order::Attest { member: name(EXTERNAL), evidence: Some("the provider's key".to_owned()) };
+    let attest = encryption::EncryptionCommand::Attest {
+        member: name(EXTERNAL),
+        evidence: Some("the provider's key".to_owned()),
+    };
     say(&mut world, Command::Encryption(attest)).unwrap();
     assert_eq!(place(&mut world, 14, Vec::new(), true), Ok(EXTERNAL.to_owned()));
 

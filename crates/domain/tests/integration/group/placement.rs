@@ -41,9 +41,9 @@ fn each_group_reports_why_it_cannot_take_a_tenant() {
         obstacles_for.map(|(group, why)| format!("{group} {why}")).collect()
     };
     let create = |world: &mut TestCluster, serial, class| {
-        let mut order = world.order(serial, &format!("t-{serial}"), "vn", None);
-        order.class = class;
-        world.say(Command::CreateTenant(order)).outcome
+        let mut command = world.order(serial, &format!("t-{serial}"), "vn", None);
+        command.class = class;
+        world.say(Command::CreateTenant(command)).outcome
     };
     assert_eq!(obstacles_for(&world, Class::Shared), [""; 0]);
     world.enrol("vn-2", "vn");

@@ -7,7 +7,7 @@ use reeve_domain::group::Group;
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{self, Lsn, Observation, Position, Transition};
 use reeve_domain::group::reverted::{
-    self, Choice, Finding, Mark, Order, Report, Requested, Source, WalPosition,
+    self, Choice, Finding, Mark, Report, Requested, RevertedCommand, Source, WalPosition,
 };
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::{Actor, Command, Epoch, Refusal, Stamp};
@@ -26,21 +26,26 @@ fn finding() -> Finding {
 }
 
 pub fn found() -> Command {
-    Command::Reverted(Order::Detected { group: name("vn-1"), member: name("vn-1"), finding: finding() })
+    Command::Reverted(RevertedCommand::Detected {
+        group: name("vn-1"),
+        member: name("vn-1"),
+        finding: finding(),
+    })
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
     let (group, member) = (name("eu-1"), name("eu-1"));
     let mark = Some(Mark { member: member.clone(), epoch: Epoch(1), position: at(1, 900) });
-    let resume = |requested| Order::Resume { group: group.clone(), requested, reason: "a snapshot".into() };
-    for order in [
-        Order::Mark { group: group.clone(), mark: mark.clone() },
-        Order::Detected { group: group.clone(), member, finding: finding() },
+    let resume =
+        |requested| RevertedCommand::Resume { group: group.clone(), requested, reason: "a snapshot".into() };
+    for command in [
+        RevertedCommand::Mark { group: group.clone(), mark: mark.clone() },
+        RevertedCommand::Detected { group: group.clone(), member, finding: finding() },
         resume(Requested::Replay),
         resume(Requested::FromHere),
-        Order::End { group: group.clone(), mark },
+        RevertedCommand::End { group: group.clone(), mark },
     ] {
-        world.say(Command::Reverted(order));
+        world.say(Command::Reverted(command));
     }
 }
 
@@ -49,8 +54,8 @@ fn group(world: &TestCluster) -> &Group {
 }
 
 fn resume(world: &mut TestCluster, requested: Requested) -> Result<(), Refusal> {
-    let order = Order::Resume { group: name("vn-1"), requested, reason: String::new() };
-    world.say(Command::Reverted(order)).outcome.map(drop)
+    let command = RevertedCommand::Resume { group: name("vn-1"), requested, reason: String::new() };
+    world.say(Command::Reverted(command)).outcome.map(drop)
 }
 
 /// Handles a report as the leader does. Returns the highest position that was known before the report. An agent
@@ -64,8 +69,8 @@ fn sync(
     let report = Report { position, finding: None, persist };
     let review = reverted::review(&world.state, group(world), memory.take(), &report);
     *memory = review.remembered;
-    if let Some(order) = review.order {
-        world.say_as(Actor::Controller, Command::Reverted(order)).outcome.unwrap();
+    if let Some(command) = review.order {
+        world.say_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
     }
     review.seen
 }
@@ -156,8 +161,9 @@ fn a_resume_uses_archives_that_are_in_the_store_but_unknown_to_the_registry() {
         let merged = in_store.clone().merge(in_registry.clone());
         assert_eq!((merged.seen, &merged), (at(3, 50), &in_registry.merge(in_store)));
         world.now += 2 * week_ms;
-        let order = Order::Detected { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
-        world.say_as(Actor::Controller, Command::Reverted(order));
+        let command =
+            RevertedCommand::Detected { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
+        world.say_as(Actor::Controller, Command::Reverted(command));
 
         let expected = match requested {
             Requested::Replay => Choice::Replay(ArchiveRef { epoch: Epoch(7), ..listed.archive }),
@@ -200,8 +206,8 @@ fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
         };
         assert_eq!(found_in(&world, &promote("vn-1", 900)), None);
         assert_eq!(found_in(&world, &promote("vn-2", 100)), None, "a standby may lack the last WAL");
-        let order = found_in(&world, &promote("vn-1", 100)).unwrap();
-        world.say_as(Actor::Controller, Command::Reverted(order));
+        let command = found_in(&world, &promote("vn-1", 100)).unwrap();
+        world.say_as(Actor::Controller, Command::Reverted(command));
         let blocks = |transition: Transition| {
             reverted::blocks(
                 &world.state,
@@ -249,8 +255,8 @@ fn a_standby_that_went_back_in_time_with_its_primary_needs_a_forced_failover() {
     ] {
         assert_eq!(check(&world, primary, standby, now), (waits, None), "{primary:?} {standby} {now}");
     }
-    let order = check(&world, Some(100), 100, 1_000).1.unwrap();
-    world.say_as(Actor::Controller, Command::Reverted(order)).outcome.unwrap();
+    let command = check(&world, Some(100), 100, 1_000).1.unwrap();
+    world.say_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
     assert!(check(&world, Some(100), 100, 60_000).0);
     world.say(manage(Action::Failover { target: None, accept_data_loss: true })).outcome.unwrap();
     assert_eq!(check(&world, Some(100), 100, 60_000), (false, None));

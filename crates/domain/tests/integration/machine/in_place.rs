@@ -28,9 +28,9 @@ fn a_refused_update_leaves_the_state_as_it_was() {
         Update { labels: Some(too_many.collect()), ..update(&tenant) },
         update(&TenantId::from_random(77)),
     ];
-    for order in refused {
+    for command in refused {
         let mut before = world.state.clone();
-        let applied = world.say(Command::UpdateTenant(order));
+        let applied = world.say(Command::UpdateTenant(command));
         assert!(applied.outcome.is_err() && applied.record.is_none(), "{applied:?}");
         // Every log entry advances State's clock, even if its command is refused.
         before.clock = world.state.clock;

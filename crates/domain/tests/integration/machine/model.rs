@@ -184,8 +184,8 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             }
         }
         ModelAction::Ask { slug, request, hash } => {
-            let order = world.order(serial, SLUGS[*slug], "vn", None);
-            let applied = world.ask(&format!("r{request}"), *hash, Command::CreateTenant(order));
+            let command = world.order(serial, SLUGS[*slug], "vn", None);
+            let applied = world.ask(&format!("r{request}"), *hash, Command::CreateTenant(command));
             if let Some(known) = model.requests.get(request) {
                 assert!(
                     applied.record.is_none() && applied.events.is_empty(),

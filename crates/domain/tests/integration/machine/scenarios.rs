@@ -83,11 +83,11 @@ impl ScriptRunner {
             }
             "create" => world.create(serial(1), words[2], option("region").unwrap_or("vn"), option("domain")),
             "ask" => {
-                let order = world.order(serial(1), words[2], "vn", None);
+                let command = world.order(serial(1), words[2], "vn", None);
                 world.ask(
                     option("id").unwrap(),
                     option("hash").unwrap().parse().unwrap(),
-                    Command::CreateTenant(order),
+                    Command::CreateTenant(command),
                 )
             }
             "delete" => world.delete(serial(1), words[2], option("confirm").unwrap_or(words[2])),
@@ -105,7 +105,7 @@ impl ScriptRunner {
             "rotate" => {
                 let tenant = world.state.find_tenant(words[2]).unwrap();
                 let (slot, version) = (tenant.credential.active.other(), tenant.credential.version + 1);
-                let order = Rotate {
+                let command = Rotate {
                     tenant: tenant.id.clone(),
                     operation: world.operation(serial(1)),
                     etag: String::new(),
@@ -114,7 +114,7 @@ impl ScriptRunner {
                     grace_ms: 60_000,
                     turn: SchedulingOptions::default(),
                 };
-                world.say(Command::RotateCredential(order))
+                world.say(Command::RotateCredential(command))
             }
             "suspend" | "resume" => {
                 let tenant = world.state.find_tenant(words[1]).unwrap().id.clone();

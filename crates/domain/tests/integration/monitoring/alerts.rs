@@ -64,9 +64,9 @@ impl Leader {
             self.hears(world);
         }
         let evaluation = self.sees(world);
-        let order = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
-        world.say_as(Actor::Controller, Command::ReportAlerts(order.clone())).outcome.unwrap();
-        Some(order)
+        let command = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
+        world.say_as(Actor::Controller, Command::ReportAlerts(command.clone())).outcome.unwrap();
+        Some(command)
     }
 
     /// Records a heartbeat and a completed isolation check for every agent. Later calls of `after` do the same.
@@ -91,7 +91,7 @@ fn the(world: &TestCluster, kind: Kind, subject: &str) -> Alert {
 }
 
 fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) {
-    let order = ReportReadiness {
+    let command = ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
         changes: vec![ReadinessChange {
@@ -100,12 +100,12 @@ fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) 
             detail: String::new(),
         }],
     };
-    world.say(Command::ReportReadiness(order)).outcome.unwrap();
+    world.say(Command::ReportReadiness(command)).outcome.unwrap();
 }
 
 fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool) -> Result<(), Refusal> {
-    let order = Acknowledge { alert: alert.clone(), note: note.to_owned(), undo };
-    let applied = world.say(Command::AcknowledgeAlert(order));
+    let command = Acknowledge { alert: alert.clone(), note: note.to_owned(), undo };
+    let applied = world.say(Command::AcknowledgeAlert(command));
     applied.outcome.map(drop)
 }
 
@@ -421,8 +421,8 @@ fn an_alert_that_worsens_is_delivered_again_and_loses_its_acknowledgement() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
         let raised = RaisedAlert { tenants: Vec::new(), count, detail: detail.to_owned(), ..raised(1, kind) };
-        let order = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
+        let command = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
+        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
         world.state.alerts[&raised.id()].clone()
     };
     let first = say(&mut world, Kind::TenantsNotReady, 2, "2, the first: a");
@@ -506,8 +506,8 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     let many: Vec<RaisedAlert> =
         (0..OPEN_MAX - 1).map(|serial| raised(serial, Kind::OperationStuck)).collect();
     for part in many.chunks(200) {
-        let order = ReportAlerts { raised: part.to_vec(), resolved: Vec::new() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
+        let command = ReportAlerts { raised: part.to_vec(), resolved: Vec::new() };
+        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
     }
     let mut evaluation = AlertEvaluation::default();
     for new in [raised(9_001, Kind::CredentialOverdue), raised(9_002, Kind::PostgresDown)] {
@@ -527,8 +527,9 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     assert!(matches!(refused, Err(Refusal::BadField { .. })), "{refused:?}");
 
     for part in many.chunks(200) {
-        let order = ReportAlerts { raised: Vec::new(), resolved: part.iter().map(RaisedAlert::id).collect() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
+        let command =
+            ReportAlerts { raised: Vec::new(), resolved: part.iter().map(RaisedAlert::id).collect() };
+        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
@@ -536,11 +537,11 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     // `RESOLVED_MAX`.
     let begin = |world: &mut TestCluster, resolved: bool| {
         for part in many.chunks(200) {
-            let order = ReportAlerts {
+            let command = ReportAlerts {
                 raised: part.iter().filter(|_| !resolved).cloned().collect(),
                 resolved: part.iter().filter(|_| resolved).map(RaisedAlert::id).collect(),
             };
-            world.say_as(Actor::Controller, Command::ReportAlerts(order)).outcome.unwrap();
+            world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
         }
     };
     begin(&mut world, false);

@@ -42,10 +42,10 @@ fn tell_at(
     held: Epoch,
     tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<Applied> {
-    let order = delta(&world.state, &name(agent), held, tried)?;
+    let command = delta(&world.state, &name(agent), held, tried)?;
     world.now += 1;
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
-    Some(world.say_as(actor, Command::ReportReadiness(order)))
+    Some(world.say_as(actor, Command::ReportReadiness(command)))
 }
 
 fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
@@ -392,8 +392,8 @@ fn a_server_wide_problem_gives_each_tenant_a_bad_grade() {
             tenants: Vec::new(),
             details: Vec::new(),
         }];
-        let order = ReportAlerts { raised, resolved: Vec::new() };
-        reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
+        let command = ReportAlerts { raised, resolved: Vec::new() };
+        reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), command).unwrap();
         let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
         assert_eq!(found, [(condition, Grade::Bad)]);
     }

@@ -57,7 +57,7 @@ fn add_target(world: &mut TestCluster, group: &str) {
 }
 
 fn start(world: &mut TestCluster, lost: &str, to: &str) {
-    let order = Start {
+    let command = Start {
         group: name(lost),
         plan: Plan::Recover(Recovery { to: name(to), method: Method::Server, micros: None }),
         accept_differences: Accept::Nothing,
@@ -65,7 +65,7 @@ fn start(world: &mut TestCluster, lost: &str, to: &str) {
         options: None,
         measured_bytes: Default::default(),
     };
-    world.backup(Relocation::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(command)).unwrap();
 }
 
 /// The group whose archive the running survey replays, and the operation.

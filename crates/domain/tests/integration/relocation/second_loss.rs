@@ -31,7 +31,7 @@ fn recovering() -> TestCluster {
 /// Fences vn-2 as if that group were lost, and starts to recover its tenants into vn-3.
 fn recover_again(world: &mut TestCluster) -> OperationId {
     world.say(Command::FenceGroup { group: name("vn-2") }).outcome.unwrap();
-    let order = Start {
+    let command = Start {
         options: None,
         measured_bytes: Default::default(),
         accept_differences: Accept::Nothing,
@@ -39,7 +39,7 @@ fn recover_again(world: &mut TestCluster) -> OperationId {
         plan: Plan::Recover(Recovery { to: name("vn-3"), method: Method::Archive, micros: None }),
         tenants: Vec::new(),
     };
-    world.backup(Relocation::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(command)).unwrap();
     advance(world).remove(0)
 }
 

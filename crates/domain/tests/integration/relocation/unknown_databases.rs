@@ -46,7 +46,7 @@ fn lose_empty_group(world: &mut TestCluster) {
 
 /// Starts the recovery of vn-3, and returns the operations that then run.
 fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec<OperationId> {
-    let order = Start {
+    let command = Start {
         group: name("vn-3"),
         plan: Plan::Recover(Recovery { to: name(to), method, micros: None }),
         accept_differences: Accept::Nothing,
@@ -54,7 +54,7 @@ fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec
         options: None,
         measured_bytes: Default::default(),
     };
-    world.backup(Relocation::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(command)).unwrap();
     advance(world)
 }
 

@@ -33,8 +33,8 @@ fn pushed_world() -> TestCluster {
 }
 
 fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String, Refusal> {
-    let order = Create { channel: name(channel), target, ..world.order(1, "cho-ray", "vn", None) };
-    world.say(Command::CreateTenant(order)).outcome?;
+    let command = Create { channel: name(channel), target, ..world.order(1, "cho-ray", "vn", None) };
+    world.say(Command::CreateTenant(command)).outcome?;
     Ok(world.state.tenants[&TenantId::from_random(1)].placement.group.to_string())
 }
 

@@ -13,7 +13,7 @@ use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::stream::cdc::command::{self, Action, Manage};
 use reeve_domain::stream::cdc::report::{self, News, Observations, Observed, Report, Update};
 use reeve_domain::stream::cdc::status::{self, Phase};
-use reeve_domain::stream::cdc::{self, Order, Position, Sink, Source, Spec, Stream};
+use reeve_domain::stream::cdc::{self, CdcCommand, Position, Sink, Source, Spec, Stream};
 use reeve_domain::stream::webhook;
 use reeve_domain::tenant::{self, limits};
 use reeve_domain::values::Slug;
@@ -48,15 +48,15 @@ pub fn of_channel(number: u64) -> Spec {
 }
 
 pub fn create(spec: Spec) -> Command {
-    Command::Cdc(Order::Create(Box::new(spec)))
+    Command::Cdc(CdcCommand::Create(Box::new(spec)))
 }
 
 pub fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
-    Command::Cdc(Order::Manage(Manage { stream: stream.clone(), tenant: of.map(tenant), action }))
+    Command::Cdc(CdcCommand::Manage(Manage { stream: stream.clone(), tenant: of.map(tenant), action }))
 }
 
 pub fn news(stream: &StreamId, generation: u64, news: News) -> Command {
-    Command::Cdc(Order::Report(Report {
+    Command::Cdc(CdcCommand::Report(Report {
         agent: name("vn-1"),
         updates: vec![Update { stream: stream.clone(), generation, news }],
     }))
@@ -68,14 +68,14 @@ pub fn at(lsn: u64, epoch: u64) -> Position {
 
 pub fn allow_loopback(is_allowed: bool) -> Command {
     let rules = |is_listed: bool| Vec::from_iter(is_listed.then(|| "loopback".to_owned()));
-    Command::Webhook(webhook::Order::ChangeAllowedHosts {
+    Command::Webhook(webhook::WebhookCommand::ChangeAllowedHosts {
         add: rules(is_allowed),
         remove: rules(!is_allowed),
     })
 }
 
 fn set_regions(number: u64, regions: &[&str]) -> Command {
-    Command::Usage(usage::Order::SetLimits(Box::new(limits::Set {
+    Command::Usage(usage::UsageCommand::SetLimits(Box::new(limits::Set {
         update: tenant::Update {
             tenant: tenant(number),
             etag: String::new(),
@@ -195,7 +195,7 @@ pub fn add_to_log(world: &mut TestCluster) {
             world.say(create(spec));
             let updates = vec![Update { stream: id(number), generation: 1, news }];
             let agent = agent.clone();
-            world.say(Command::Cdc(Order::Report(Report { agent, updates })));
+            world.say(Command::Cdc(CdcCommand::Report(Report { agent, updates })));
         }
     }
     assert!(!world.state.cdc.streams.is_empty());
@@ -337,7 +337,7 @@ fn only_significant_changes_in_the_primarys_report_are_committed() {
         let planned = report::plan(&world.state, &name(agent), &observed, Stamp(start + after_ms));
         assert_eq!(planned.is_some(), is_committed, "{observed:?}");
         if let Some(planned) = planned {
-            assert!(world.say(Command::Cdc(Order::Report(planned))).record.is_some());
+            assert!(world.say(Command::Cdc(CdcCommand::Report(planned))).record.is_some());
         }
     }
     assert!(world.say(news(&id(1), 1, News::Position(at(99, 2)))).record.is_none());

@@ -9,7 +9,7 @@ use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::edit::{self, Edit, Edits};
 use reeve_domain::stream::cdc::report::{self, News, Observations, Observed};
 use reeve_domain::stream::cdc::status::{self, Phase};
-use reeve_domain::stream::cdc::{self, Order, Spec, last_event};
+use reeve_domain::stream::cdc::{self, CdcCommand, Spec, last_event};
 use reeve_domain::{Command, Stamp};
 
 use crate::backup::fixture::{assert_refused, tenant};
@@ -43,7 +43,7 @@ fn edits(world: &TestCluster) -> &Edits {
 fn edit(world: &TestCluster, change: impl FnOnce(&mut Spec)) -> Command {
     let (mut spec, base) = (spec_of(world).clone(), edits(world).changed);
     change(&mut spec);
-    Command::Cdc(Order::Edit(Box::new(Edit { spec, base })))
+    Command::Cdc(CdcCommand::Edit(Box::new(Edit { spec, base })))
 }
 
 /// Proposes an edit of the stream, and returns the edit's number.
@@ -70,7 +70,7 @@ fn report(world: &mut TestCluster, stream: &StreamId, fill: impl FnOnce(&mut Obs
     let mut observed = Observed { generation, ..seen(Phase::Streaming) };
     fill(&mut observed);
     let planned = report::plan(state, &agent, &[(stream.clone(), observed)].into(), Stamp(world.now));
-    planned.map(|planned| done(world, Command::Cdc(Order::Report(planned)))).is_some()
+    planned.map(|planned| done(world, Command::Cdc(CdcCommand::Report(planned)))).is_some()
 }
 
 fn check(world: &mut TestCluster, stream: &StreamId, proposal: u64, error: &str) -> bool {
@@ -95,11 +95,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let checked = News::Checked { proposal: 5, error: "why".to_owned() };
     vec![
         ("Cdc.credentials", create(spec)),
-        ("Cdc.edit", Command::Cdc(Order::Edit(edit))),
+        ("Cdc.edit", Command::Cdc(CdcCommand::Edit(edit))),
         ("Cdc.checked", news(&id(3), 1, checked)),
         ("Cdc.applied", news(&id(3), 1, News::Applied(5))),
         ("Cdc.ended", news(&id(3), 2, News::Ended)),
-        ("Cdc.expire", Command::Cdc(Order::Expire)),
+        ("Cdc.expire", Command::Cdc(CdcCommand::Expire)),
     ]
 }
 
@@ -294,9 +294,9 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
     assert!(world.state.cdc.is_empty());
 
     let mut world = deleted();
-    assert!(world.say(Command::Cdc(Order::Expire)).record.is_none());
+    assert!(world.say(Command::Cdc(CdcCommand::Expire)).record.is_none());
     world.now += last_event::KEPT_MS;
-    done(&mut world, Command::Cdc(Order::Expire));
+    done(&mut world, Command::Cdc(CdcCommand::Expire));
     assert!(world.state.cdc.is_empty());
 
     let mut world = deleted();

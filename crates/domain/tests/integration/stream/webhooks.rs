@@ -15,7 +15,9 @@ use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::secret::Sealed;
 use reeve_domain::stream::webhook::delivery::{Delivery, Failing, Outcome, Progress};
 use reeve_domain::stream::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
-use reeve_domain::stream::webhook::{ALERT_AFTER_MS, Order, Report, Spec, Update, WEBHOOKS_MAX, Webhook};
+use reeve_domain::stream::webhook::{
+    ALERT_AFTER_MS, Report, Spec, Update, WEBHOOKS_MAX, Webhook, WebhookCommand,
+};
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 
@@ -24,8 +26,8 @@ use crate::fixture::standbys::elect;
 use crate::fixture::{TestCluster, name, sealed};
 use crate::schema::migrations::fixture as migrations;
 
-fn create(hook: &str) -> Order {
-    Order::Create(Box::new(Spec {
+fn create(hook: &str) -> WebhookCommand {
+    WebhookCommand::Create(Box::new(Spec {
         name: name(hook),
         origin: "https://billing.example.com".into(),
         url: sealed("webhook/billing/url"),
@@ -41,17 +43,17 @@ fn create(hook: &str) -> Order {
     }))
 }
 
-fn hosts(add: &[&str], remove: &[&str]) -> Order {
+fn hosts(add: &[&str], remove: &[&str]) -> WebhookCommand {
     let owned = |rules: &[&str]| rules.iter().map(|rule| (*rule).to_owned()).collect();
-    Order::ChangeAllowedHosts { add: owned(add), remove: owned(remove) }
+    WebhookCommand::ChangeAllowedHosts { add: owned(add), remove: owned(remove) }
 }
 
-fn replay(since: u64) -> Order {
-    Order::Replay { name: name("billing"), since: Stamp(since) }
+fn replay(since: u64) -> WebhookCommand {
+    WebhookCommand::Replay { name: name("billing"), since: Stamp(since) }
 }
 
-fn failing_report(revision: Revision) -> Order {
-    Order::Report(Report {
+fn failing_report(revision: Revision) -> WebhookCommand {
+    WebhookCommand::Report(Report {
         name: name("billing"),
         revision,
         replays: 0,
@@ -69,12 +71,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Webhook.ChangeAllowedHosts", hosts(&["billing.example.com"], &[])),
         ("Webhook.Create", create("billing")),
-        ("Webhook.Test", Order::Test(name("billing"))),
+        ("Webhook.Test", WebhookCommand::Test(name("billing"))),
         ("Webhook.Replay", replay(0)),
         ("Webhook.Report", failing_report(Revision(1))),
-        ("Webhook.Remove", Order::Remove(name("unknown"))),
+        ("Webhook.Remove", WebhookCommand::Remove(name("unknown"))),
     ];
-    orders.map(|(what, order)| (what, Command::Webhook(order))).into()
+    orders.map(|(what, command)| (what, Command::Webhook(command))).into()
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
@@ -83,8 +85,8 @@ pub fn add_to_log(world: &mut TestCluster) {
     }
 }
 
-fn say(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
-    world.say(Command::Webhook(order)).outcome.map(drop)
+fn say(world: &mut TestCluster, command: WebhookCommand) -> Result<(), Refusal> {
+    world.say(Command::Webhook(command)).outcome.map(drop)
 }
 
 pub fn subscribed(mut world: TestCluster) -> TestCluster {
@@ -251,16 +253,17 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     let mut world = subscribed(world);
     assert!(world.say(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
     assert_refused(say(&mut world, create("billing")), "exists already");
-    assert_refused(say(&mut world, Order::Test(name("erp"))), "no webhook erp");
+    assert_refused(say(&mut world, WebhookCommand::Test(name("erp"))), "no webhook erp");
 
     let bob = "spiffe://hospital/person/bob";
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let mut as_bob = |order| world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome;
-    for order in [Order::Test(name("billing")), Order::Remove(name("billing")), replay(0)] {
-        assert_refused(as_bob(order), "belongs to");
+    let mut as_bob = |command| world.say_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome;
+    for command in [WebhookCommand::Test(name("billing")), WebhookCommand::Remove(name("billing")), replay(0)]
+    {
+        assert_refused(as_bob(command), "belongs to");
     }
     as_bob(create("erp")).unwrap();
-    as_bob(Order::Test(name("erp"))).unwrap();
+    as_bob(WebhookCommand::Test(name("erp"))).unwrap();
     let erp = world.state.webhooks.hooks[&name("erp")].clone();
     assert!(erp.principal(&world.state, Stamp(world.now)).is_ok());
     world.say(Command::RevokePrincipal { principal: bob.into() });
@@ -274,7 +277,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     }
     assert_refused(say(&mut world, create("more")), "the limit");
     for hook in world.state.webhooks.hooks.clone().keys() {
-        say(&mut world, Order::Remove(hook.clone())).unwrap();
+        say(&mut world, WebhookCommand::Remove(hook.clone())).unwrap();
     }
     assert_eq!(world.state.webhooks, Default::default());
 }
@@ -400,7 +403,7 @@ fn undelivered_events_that_drop_out_of_the_log_are_counted_and_raise_an_alert() 
         replays: 0,
         progress: delivery.progress,
     };
-    say(&mut world, Order::Report(report)).unwrap();
+    say(&mut world, WebhookCommand::Report(report)).unwrap();
     assert_eq!(world.alerting(Kind::WebhookFailing), ["billing"]);
     say(&mut world, replay(0)).unwrap();
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
@@ -419,7 +422,7 @@ fn a_request_for_approval_is_announced_without_its_reason() {
     assert!(!format!("{event:?}").contains("ticket 7"));
 }
 
-fn edit(change: impl FnOnce(&mut Update)) -> Order {
+fn edit(change: impl FnOnce(&mut Update)) -> WebhookCommand {
     let mut update = Update {
         name: name("billing"),
         url: None,
@@ -436,14 +439,14 @@ fn edit(change: impl FnOnce(&mut Update)) -> Order {
         single_sign_on: false,
     };
     change(&mut update);
-    Order::Update(Box::new(update))
+    WebhookCommand::Update(Box::new(update))
 }
 
 fn url(origin: &str) -> Option<(String, Sealed)> {
     Some((origin.to_owned(), sealed("webhook/billing/url")))
 }
 
-fn edit_everything() -> Order {
+fn edit_everything() -> WebhookCommand {
     edit(|update| {
         update.url = url("https://billing.example.com");
         update.types = Some([EventType::ALL[0]].into());
@@ -456,7 +459,7 @@ fn edit_everything() -> Order {
 
 pub fn commands_of_0_3() -> Vec<(&'static str, Command)> {
     let mut with_credentials = create("billing");
-    if let Order::Create(spec) = &mut with_credentials {
+    if let WebhookCommand::Create(spec) = &mut with_credentials {
         spec.client_certificate = Some(sealed("webhook/billing/client-certificate"));
         spec.bearer_token = Some(sealed("webhook/billing/bearer-token"));
     }
@@ -495,11 +498,11 @@ fn an_edited_webhook_has_the_rights_of_the_principal_that_chose_its_url() {
     let mut world = subscribed(cluster());
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let as_bob = |world: &mut TestCluster, order| {
-        world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome
+    let as_bob = |world: &mut TestCluster, command| {
+        world.say_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome
     };
     assert_refused(as_bob(&mut world, edit(|update| update.take_over = true)), "belongs to");
-    say(&mut world, Order::Remove(name("billing"))).unwrap();
+    say(&mut world, WebhookCommand::Remove(name("billing"))).unwrap();
     as_bob(&mut world, create("billing")).unwrap();
 
     say(&mut world, edit(|update| update.secret = Some(sealed("secret")))).unwrap();

@@ -1,7 +1,7 @@
 //! Changing and removing a tenant's own database settings.
 
 use reeve_domain::backup::restore::Point;
-use reeve_domain::group::usage::Order;
+use reeve_domain::group::usage::UsageCommand;
 use reeve_domain::machine::operation::{Direction, Goal, Status};
 use reeve_domain::tenant::configure::Start;
 use reeve_domain::tenant::profile::arrival;
@@ -12,7 +12,7 @@ use crate::fixture::TestCluster;
 
 fn command(operation: OperationId, changes: &str) -> Command {
     let changes = changes.split(' ').filter_map(|change| change.split_once('='));
-    Command::Usage(Order::Configure(Start {
+    Command::Usage(UsageCommand::Configure(Start {
         tenant: tenant(1),
         operation,
         etag: String::new(),

@@ -31,9 +31,9 @@ pub fn run(world: &mut TestCluster, number: u64) {
 
 /// The consequences of erasing a tenant, each as `kind: description`.
 pub fn consequences(world: &TestCluster, number: u64, family: &Family) -> Vec<String> {
-    let order =
+    let command =
         erase::Start { tenant: tenant(number), operation: world.next_operation(), confirm: String::new() };
-    let found = remains::consequences(&world.state, &order, family, Stamp(world.now));
+    let found = remains::consequences(&world.state, &command, family, Stamp(world.now));
     found.iter().map(|one| format!("{}: {}", one.kind.name(), one.description)).collect()
 }
 

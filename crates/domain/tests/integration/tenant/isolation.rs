@@ -31,9 +31,9 @@ fn two() -> TestCluster {
     world
 }
 
-fn say(world: &mut TestCluster, agent: &str, order: ReportFindings) -> reeve_domain::Applied {
+fn say(world: &mut TestCluster, agent: &str, command: ReportFindings) -> reeve_domain::Applied {
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
-    world.say_as(actor, Command::ReportFindings(order))
+    world.say_as(actor, Command::ReportFindings(command))
 }
 
 fn scan(world: &mut TestCluster, serial: u64, operation: u64) -> reeve_domain::Applied {
@@ -99,8 +99,8 @@ fn an_agent_cannot_close_another_agents_finding() {
     world.up("eu-1", true);
     world.find("vn-1", vec![found(Rule::Hba, None, "open")]).unwrap();
     let theirs = world.state.findings.keys().next().unwrap().clone();
-    let order = ReportFindings { agent: name("eu-1"), opened: vec![], closed: vec![theirs] };
-    let refused = say(&mut world, "eu-1", order);
+    let command = ReportFindings { agent: name("eu-1"), opened: vec![], closed: vec![theirs] };
+    let refused = say(&mut world, "eu-1", command);
     assert!(matches!(refused.outcome, Err(Refusal::Fenced(_))), "{refused:?}");
     assert_eq!(
         world.find("eu-1", vec![]),
@@ -159,8 +159,8 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
     // The node that forwards a report may not know a new tenant yet. If the leader knows the tenant, no finding opens.
-    let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
-    assert!(say(&mut world, "vn-1", order).record.is_none());
+    let command = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
+    assert!(say(&mut world, "vn-1", command).record.is_none());
     // A wrong owner is a finding even if the tenant is known.
     let owner = found(Rule::Unknown, Some(1), "owner of database t_000000000001: somebody");
     world.find("vn-1", vec![owner, unknown(3)]).unwrap();

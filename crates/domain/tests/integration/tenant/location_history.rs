@@ -73,8 +73,8 @@ fn fate(world: &TestCluster, number: u64, subject: &str) -> Option<Fate> {
 
 fn raise(world: &mut TestCluster) {
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
-    let order = RaiseVersion { to: RELEASE_0_4, known };
-    world.say_as(Actor::Controller, Command::RaiseVersion(order)).outcome.unwrap();
+    let command = RaiseVersion { to: RELEASE_0_4, known };
+    world.say_as(Actor::Controller, Command::RaiseVersion(command)).outcome.unwrap();
 }
 
 #[test]
@@ -187,8 +187,8 @@ fn residency_is_not_checked_until_the_archived_operations_are_added() {
     assert_eq!(groups(&world, 1), "vn-1");
     expect(&world, "residency", NotChecked, "before the upgrade");
 
-    let order = Backfill { visits: location_history::visits_of(&world.state, &archived), is_last: true };
-    world.say_as(Actor::Controller, Command::Backup(Backup::BackfillLocations(order))).outcome.unwrap();
+    let command = Backfill { visits: location_history::visits_of(&world.state, &archived), is_last: true };
+    world.say_as(Actor::Controller, Command::Backup(Backup::BackfillLocations(command))).outcome.unwrap();
     assert_eq!(groups(&world, 1), "eu-1 vn-1");
     expect(&world, "residency", Passed, "allowed regions");
 }

@@ -7,7 +7,7 @@ use reeve_domain::machine::operation::{self, Direction, Goal, Report, StepResult
 use reeve_domain::schema::migration::migrate::LockLimits;
 use reeve_domain::tenant::maintenance::check::{self, Verdict};
 use reeve_domain::tenant::maintenance::{
-    self, Begin, EndCheck, Job, Kind, Manage, Order, Outcome, Run, Start, TenantResult, plan,
+    self, Begin, EndCheck, Job, Kind, MaintenanceCommand, Manage, Outcome, Run, Start, TenantResult, plan,
 };
 use reeve_domain::{Actor, Command, OperationId, Stamp, TenantId};
 
@@ -21,7 +21,7 @@ fn id(number: u64) -> MaintenanceId {
 }
 
 fn start(number: u64, kind: Kind, tenants: &[u64]) -> Command {
-    Command::Maintenance(Order::Start(Start {
+    Command::Maintenance(MaintenanceCommand::Start(Start {
         id: id(number),
         job: Job {
             kind,
@@ -37,7 +37,7 @@ fn start(number: u64, kind: Kind, tenants: &[u64]) -> Command {
     }))
 }
 
-fn manage(order: fn(Manage) -> Order) -> Command {
+fn manage(order: fn(Manage) -> MaintenanceCommand) -> Command {
     Command::Maintenance(order(Manage { id: id(1), only_tenant: None }))
 }
 
@@ -47,20 +47,22 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let end = EndCheck { id: id(1), tenant: tenant(1), result };
     vec![
         ("Maintenance.Start", start(1, Kind::Vacuum, &[1, 2])),
-        ("Maintenance.Cancel", manage(Order::Cancel)),
-        ("Maintenance.Retry", manage(Order::Retry)),
-        ("Maintenance.Begin", Command::Maintenance(Order::Begin(begin))),
-        ("Maintenance.EndCheck", Command::Maintenance(Order::EndCheck(end))),
+        ("Maintenance.Cancel", manage(MaintenanceCommand::Cancel)),
+        ("Maintenance.Retry", manage(MaintenanceCommand::Retry)),
+        ("Maintenance.Begin", Command::Maintenance(MaintenanceCommand::Begin(begin))),
+        ("Maintenance.EndCheck", Command::Maintenance(MaintenanceCommand::EndCheck(end))),
     ]
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
-    assert_refused(world.say(manage(Order::Cancel)).outcome, "no maintenance run");
-    let Command::Maintenance(Order::Start(mut order)) = start(1, Kind::Vacuum, &[]) else { unreachable!() };
-    order.tenants = world.state.tenants.keys().cloned().collect();
-    world.say(Command::Maintenance(Order::Start(order))).outcome.unwrap();
+    assert_refused(world.say(manage(MaintenanceCommand::Cancel)).outcome, "no maintenance run");
+    let Command::Maintenance(MaintenanceCommand::Start(mut command)) = start(1, Kind::Vacuum, &[]) else {
+        unreachable!()
+    };
+    command.tenants = world.state.tenants.keys().cloned().collect();
+    world.say(Command::Maintenance(MaintenanceCommand::Start(command))).outcome.unwrap();
     advance(world);
-    world.say(manage(Order::Cancel)).outcome.unwrap();
+    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     for operation in run(world).running.values().flatten().cloned().collect::<Vec<_>>() {
         world.finish(&operation);
     }
@@ -75,7 +77,10 @@ fn advance(world: &mut TestCluster) -> Vec<TenantId> {
     let due = plan::due(&world.state);
     for (id, tenant) in due.clone() {
         let begin = Begin { id, tenant, operation: world.next_operation() };
-        world.say_as(Actor::Controller, Command::Maintenance(Order::Begin(begin))).outcome.unwrap();
+        world
+            .say_as(Actor::Controller, Command::Maintenance(MaintenanceCommand::Begin(begin)))
+            .outcome
+            .unwrap();
     }
     due.into_iter().map(|(_, tenant)| tenant).collect()
 }
@@ -98,14 +103,14 @@ fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_unfinished_tenant
     world.fail_at(&operation, Goal::Maintain, "TABLE_NOT_FOUND");
     assert_eq!(advance(&mut world), [tenant(2)]);
     let last = operation_of(&world, 2);
-    world.say(manage(Order::Cancel)).outcome.unwrap();
+    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(run(&world).outcome(), None, "the undo has not run yet");
-    assert_refused(world.say(manage(Order::Retry)).outcome, "still cleaning up");
+    assert_refused(world.say(manage(MaintenanceCommand::Retry)).outcome, "still cleaning up");
     world.finish(&last);
     assert_eq!(run(&world).outcome(), Some(Outcome::Cancelled));
     assert_eq!(run(&world).results[&tenant(3)].code, "TABLE_NOT_FOUND");
 
-    world.say(manage(Order::Retry)).outcome.unwrap();
+    world.say(manage(MaintenanceCommand::Retry)).outcome.unwrap();
     assert_eq!(advance(&mut world), [tenant(2), tenant(3)]);
     for number in [2, 3] {
         let operation = operation_of(&world, number);
@@ -148,7 +153,7 @@ fn a_warning_about_leftovers_is_kept_when_maintenance_is_preempted_and_then_canc
     };
     world.say_report(undone).outcome.unwrap();
     assert!(run(&world).waiting.contains(&tenant(1)));
-    world.say(manage(Order::Cancel)).outcome.unwrap();
+    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(run(&world).results[&tenant(1)].detail, "warning: a copy was left");
 }
 
@@ -175,7 +180,7 @@ fn maintenance_records_the_invalid_indexes_for_the_undo_of_a_reindex() {
     };
     world.say_report(listed).outcome.unwrap();
     assert!(world.op(&id).is_running(Goal::Maintain));
-    world.say(manage(Order::Cancel)).outcome.unwrap();
+    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(world.op(&id).open_step().unwrap().1, Direction::Undo);
     let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else { panic!("not a maintenance task") };
     assert_eq!(task.invalid_before, Some(vec![16_400]));

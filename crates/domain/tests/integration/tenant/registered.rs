@@ -189,8 +189,11 @@ fn agents_records_restore_what_changed_after_the_snapshot() {
     assert_restored(&early, &world.state);
 
     let reset = policy::Update { tenant: Some(tenant(1)), reset: true, ..Default::default() };
-    let require =
-        encryption::Order::Require { subject: Subject::Tenant(tenant(1)), required: true, force: true };
+    let require = encryption::EncryptionCommand::Require {
+        subject: Subject::Tenant(tenant(1)),
+        required: true,
+        force: true,
+    };
     for command in [
         Command::Backup(backup::Command::UpdatePolicy(reset)),
         Command::Backup(go_live(7, "copy")),

@@ -67,18 +67,18 @@ fn rotate(world: &mut TestCluster, serial: u64, leaked: bool) -> Applied {
 
 fn read(world: &mut TestCluster, who: &str, instance: &str) -> Applied {
     let credential = &world.state.tenants[&tenant()].credential;
-    let order = CredentialRead {
+    let command = CredentialRead {
         tenant: tenant(),
         slot: credential.active,
         version: credential.version,
         instance: instance.into(),
     };
-    world.say_as(Actor::Principal(who.into()), Command::ReadCredential(order))
+    world.say_as(Actor::Principal(who.into()), Command::ReadCredential(command))
 }
 
 fn acknowledge(world: &mut TestCluster, who: &str, instance: &str, version: u64) -> Applied {
-    let order = Acknowledge { tenant: tenant(), version, instance: instance.into() };
-    world.say_as(Actor::Principal(who.into()), Command::AcknowledgeCredential(order))
+    let command = Acknowledge { tenant: tenant(), version, instance: instance.into() };
+    world.say_as(Actor::Principal(who.into()), Command::AcknowledgeCredential(command))
 }
 
 fn liveness(world: &TestCluster) -> AgentLiveness {

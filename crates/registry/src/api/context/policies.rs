@@ -4,7 +4,7 @@
 use reeve_convert as convert;
 use reeve_domain::access::database_login;
 use reeve_domain::access::identity::profile::{holder, is_same_person};
-use reeve_domain::access::policy::{Order, approval};
+use reeve_domain::access::policy::{PolicyCommand, approval};
 use reeve_domain::access::role::Action;
 use reeve_domain::ids::ApprovalId;
 use reeve_domain::{Command, State};
@@ -86,14 +86,15 @@ impl HandlerContext {
         let id = match pending {
             Some(id) => id,
             None => {
-                if let Command::Login(database_login::Order::Create(order)) = intent.command() {
+                if let Command::Login(database_login::LoginCommand::Create(command)) = intent.command() {
                     // Check the order first, so that no one is asked to approve a login that would be refused anyway.
-                    order.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
+                    command.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
                 }
-                let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
-                order.summary = need.summary(&order.target, intent.command());
-                order.reason.clone_from(&fields.reason);
-                let intent = Intent::new(Command::Policy(Order::RequestApproval(Box::new(order))))
+                let mut command =
+                    need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
+                command.summary = need.summary(&command.target, intent.command());
+                command.reason.clone_from(&fields.reason);
+                let intent = Intent::new(Command::Policy(PolicyCommand::RequestApproval(Box::new(command))))
                     .because(fields.reason);
                 let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;
                 let committed = self.commit(call, own, intent).await?;

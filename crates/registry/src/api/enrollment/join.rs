@@ -97,7 +97,7 @@ pub(crate) async fn vouch(
     let Ok(permit) = policy::decide(&ctx.state(), &call.caller, Action::KnowSelf, None) else {
         return Ok(None);
     };
-    let order = MintToken {
+    let command = MintToken {
         id: shown.0.id.clone(),
         secret_hash: shown.0.secret_hash,
         role: Role::Node,
@@ -111,7 +111,7 @@ pub(crate) async fn vouch(
         former: Some(former),
         external: false,
     };
-    ctx.propose(call, permit, Intent::new(Command::MintToken(order))).await?;
+    ctx.propose(call, permit, Intent::new(Command::MintToken(command))).await?;
     Ok(Some(former))
 }
 

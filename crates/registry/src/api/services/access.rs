@@ -226,16 +226,16 @@ fn order(
 
 /// Refuses to create an agent's token if the agent could not join its group in the current State. The check is
 /// repeated when the token is redeemed.
-fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
-    let name = order.group.as_ref().unwrap_or(&order.name);
-    if order.role == Role::Agent {
-        external::check_kind(state, name, order.external)?;
+fn check_new_member(state: &State, command: &MintToken) -> Result<(), Refusal> {
+    let name = command.group.as_ref().unwrap_or(&command.name);
+    if command.role == Role::Agent {
+        external::check_kind(state, name, command.external)?;
     }
     let group = state.groups.get(name);
-    let region = order.region.as_ref().filter(|region| state.regions.contains_key(*region));
-    match group.filter(|group| !group.has_member(&order.name)).zip(region) {
-        Some((group, region)) if order.external => external::check_spare(group, region),
-        Some((group, region)) => failover::check_standby(state, group, &order.name, region),
+    let region = command.region.as_ref().filter(|region| state.regions.contains_key(*region));
+    match group.filter(|group| !group.has_member(&command.name)).zip(region) {
+        Some((group, region)) if command.external => external::check_spare(group, region),
+        Some((group, region)) => failover::check_standby(state, group, &command.name, region),
         None => Ok(()),
     }
 }

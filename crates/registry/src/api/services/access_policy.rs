@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::access::policy::approval::{self, Approval};
-use reeve_domain::access::policy::{Document, Order, Resource, TEXT_BYTES_MAX};
+use reeve_domain::access::policy::{Document, PolicyCommand, Resource, TEXT_BYTES_MAX};
 use reeve_domain::access::principal::Principal;
 use reeve_domain::access::role::{self as roles, Action};
 use reeve_domain::ids::ApprovalId;
@@ -60,8 +60,8 @@ impl PolicyService for PolicyHandler {
         let warnings =
             tokio::task::spawn_blocking(move || review(&before, &named, &text, author, &known)).await;
         let warnings = warnings.map_err(|error| status::internal("validating a policy", &error))??;
-        let order = Order::Apply { name: name.clone(), text: wire.text };
-        let intent = Intent::new(Command::Policy(order)).once(key);
+        let command = PolicyCommand::Apply { name: name.clone(), text: wire.text };
+        let intent = Intent::new(Command::Policy(command)).once(key);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let stored = outcome.state.policies.documents.get(&name);
         Ok(Response::new(v1::ApplyPolicyResponse {
@@ -95,7 +95,7 @@ impl PolicyService for PolicyHandler {
         let key = self.ctx.key(&call, &wire)?;
         let name = parse::name("name", &wire.name)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::Policy(Order::Remove { name })).once(key);
+        let intent = Intent::new(Command::Policy(PolicyCommand::Remove { name })).once(key);
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemovePolicyResponse {}))
     }
@@ -203,8 +203,8 @@ impl PolicyService for PolicyHandler {
             return Err(convert::refusal(&Refusal::ApprovalNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
-        let order = approval::Decide { id: id.clone(), approve: wire.approve, reason };
-        let intent = Intent::new(Command::Policy(Order::Decide(order))).once(key);
+        let command = approval::Decide { id: id.clone(), approve: wire.approve, reason };
+        let intent = Intent::new(Command::Policy(PolicyCommand::Decide(command))).once(key);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let decided = approval::get(&outcome.state, &id).ok();
         Ok(Response::new(v1::DecideApprovalResponse {

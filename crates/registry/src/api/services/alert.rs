@@ -75,8 +75,8 @@ impl AlertService for AlertHandler {
         if state.alerts.get(&alert).is_some_and(|known| shown(&state, &call, &grant, known, None).is_none()) {
             return Err(convert::refusal(&Refusal::AlertNotFound(alert.to_string())));
         }
-        let order = Acknowledge { alert, note: parse::note(wire.note)?, undo: wire.undo };
-        let intent = Intent::new(Command::AcknowledgeAlert(order)).once(key);
+        let command = Acknowledge { alert, note: parse::note(wire.note)?, undo: wire.undo };
+        let intent = Intent::new(Command::AcknowledgeAlert(command)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::AcknowledgeAlertResponse { alert: Some(alert) }))
     }
@@ -87,8 +87,8 @@ impl AlertService for AlertHandler {
     ) -> Result<Response<v1::TestAlertResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = TestAlert { note: parse::note(wire.note)? };
-        let intent = Intent::new(Command::TestAlert(order)).once(key);
+        let command = TestAlert { note: parse::note(wire.note)? };
+        let intent = Intent::new(Command::TestAlert(command)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::TestAlertResponse { alert: Some(alert) }))
     }

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::cluster::ca::{self, Behind, Gate, Order, Stage};
+use reeve_domain::cluster::ca::{self, Behind, CaCommand, Gate, Stage};
 use reeve_domain::consequence::Kind;
 use reeve_domain::{Command, State};
 use reeve_pki::{Certificate, bundle};
@@ -60,7 +60,7 @@ impl CaService for CaHandler {
         let is_unconfirmed =
             state.ca.rotation.as_ref().is_some_and(|r| !r.confirmed.contains(&**call.caller.id()));
         if !renew && is_unconfirmed {
-            let confirm = Command::Ca(Order::Confirm(state.ca.roots_changed));
+            let confirm = Command::Ca(CaCommand::Confirm(state.ca.roots_changed));
             self.ctx.propose(&call, permit, Intent::new(confirm)).await?;
         }
         Ok(Response::new(v1::CheckCertificateResponse {
@@ -81,9 +81,9 @@ impl CaService for CaHandler {
         let root_key = Some(wire.secret_key.as_str()).filter(|pem| !pem.is_empty());
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let order =
+        let command =
             self.ctx.node.authority.renew_issuing(&state, root_key, wire.keep_key).map_err(not_made)?;
-        let intent = Intent::new(Command::Ca(Order::Renew(order))).once(key);
+        let intent = Intent::new(Command::Ca(CaCommand::Renew(command))).once(key);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RenewCaResponse { ca: Some(self.shown(&outcome.state)) }))
     }
@@ -98,20 +98,20 @@ impl CaService for CaHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let gate = self.gate(wire.validate_only || call.accepts(Kind::Lockout));
-        let order = match wire.step() {
+        let command = match wire.step() {
             Step::Unspecified => {
                 return Err(BadField::new("step", "must be START, SWITCH, FINISH or REVERT").into());
             }
-            Step::Start => Order::Start(self.ctx.node.authority.new_hierarchy(&state).map_err(not_made)?),
-            Step::Switch => Order::Switch(gate),
-            Step::Finish => Order::Finish(gate),
+            Step::Start => CaCommand::Start(self.ctx.node.authority.new_hierarchy(&state).map_err(not_made)?),
+            Step::Switch => CaCommand::Switch(gate),
+            Step::Finish => CaCommand::Finish(gate),
             Step::Revert => {
                 check_revertible(&state)?;
-                Order::Revert(gate)
+                CaCommand::Revert(gate)
             }
         };
-        let found = ca::consequence(&state, controllers::now(&state), &order);
-        let intent = Intent::new(Command::Ca(order)).once(key).with_consequences(found);
+        let found = ca::consequence(&state, controllers::now(&state), &command);
+        let intent = Intent::new(Command::Ca(command)).once(key).with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RotateCaResponse { ca: Some(self.shown(&outcome.state)) }))
     }

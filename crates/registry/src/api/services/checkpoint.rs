@@ -3,7 +3,7 @@
 use reeve_audit::objects;
 use reeve_convert::{BadField, time};
 use reeve_domain::audit;
-use reeve_domain::audit::checkpoint::{self, Lock, Order, Written};
+use reeve_domain::audit::checkpoint::{self, CheckpointCommand, Lock, Written};
 use reeve_domain::audit::store::{UsedStore, regional, verification};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, digest};
@@ -59,7 +59,8 @@ impl CheckpointService for CheckpointHandler {
         request: Request<v1::CreateCheckpointRequest>,
     ) -> Result<Response<v1::CreateCheckpointResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let intent = Intent::new(Command::Checkpoint(Order::Request)).once(self.ctx.key(&call, &wire)?);
+        let intent =
+            Intent::new(Command::Checkpoint(CheckpointCommand::Request)).once(self.ctx.key(&call, &wire)?);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::CreateCheckpointResponse { status: Some(status_of(&outcome.state)) }))
@@ -79,7 +80,7 @@ impl CheckpointService for CheckpointHandler {
             name.map_err(|error| BadField::new(field, error))
         };
         let clear_region = name("clear_region", &wire.clear_region)?;
-        let order = Order::Configure {
+        let command = CheckpointCommand::Configure {
             retention_days: Some(wire.retention_days).filter(|days| *days > 0),
             every_ms: wire.checkpoint_every.as_ref().map(millis),
             stores: audit::store::Settings {
@@ -90,7 +91,7 @@ impl CheckpointService for CheckpointHandler {
             },
         };
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        order.validate().map_err(|(field, why)| error::field(field, why))?;
+        command.validate().map_err(|(field, why)| error::field(field, why))?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let setting = &self.ctx.node.audit_log.settings.store;
         let leaves =
@@ -100,7 +101,7 @@ impl CheckpointService for CheckpointHandler {
             let (founded, now) = (history::founded(&self.ctx).await, controllers::now(&state));
             found.extend(audit::retention::shortened(&state, wire.retention_days, founded, now));
         }
-        let intent = Intent::new(Command::Checkpoint(order)).once(key).with_consequences(found);
+        let intent = Intent::new(Command::Checkpoint(command)).once(key).with_consequences(found);
         let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateCheckpointSettingsResponse { status: Some(status_of(&outcome.state)) }))
     }

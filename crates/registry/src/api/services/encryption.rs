@@ -3,7 +3,7 @@
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::deleted;
 use reeve_domain::consequence::Kind;
-use reeve_domain::group::encryption::{self, Order, Subject};
+use reeve_domain::group::encryption::{self, EncryptionCommand, Subject};
 use reeve_domain::{Command, State};
 use reeve_proto::v1;
 use reeve_proto::v1::encryption_service_server::EncryptionService;
@@ -50,7 +50,8 @@ impl EncryptionService for EncryptionHandler {
             return Err(BadField::new("evidence", "is required").into());
         }
         let evidence = (!wire.withdraw).then_some(wire.evidence);
-        let intent = Intent::new(Command::Encryption(Order::Attest { member, evidence })).once(key);
+        let intent =
+            Intent::new(Command::Encryption(EncryptionCommand::Attest { member, evidence })).once(key);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::AttestEncryptionResponse { encryption: Some(shown(&outcome.state, &call)?) }))
@@ -79,8 +80,8 @@ impl EncryptionService for EncryptionHandler {
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let found = if wire.waive { Vec::new() } else { encryption::consequences(&state, &subject) };
         let force = wire.validate_only || call.accepts(Kind::Unencrypted);
-        let order = Order::Require { subject, required: !wire.waive, force };
-        let intent = Intent::new(Command::Encryption(order)).once(key).with_consequences(found);
+        let command = EncryptionCommand::Require { subject, required: !wire.waive, force };
+        let intent = Intent::new(Command::Encryption(command)).once(key).with_consequences(found);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RequireEncryptionResponse { encryption: Some(shown(&outcome.state, &call)?) }))
     }

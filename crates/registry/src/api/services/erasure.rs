@@ -43,10 +43,10 @@ impl ErasureService for ErasureHandler {
             false => wire.confirm,
         };
         let family = self.family(&call, &state, &tenant).await?;
-        let order = erase::Start { tenant, operation: OperationId::from_random(rand::random()), confirm };
-        let left = remains::consequences(&state, &order, &family, controllers::now(&state));
+        let command = erase::Start { tenant, operation: OperationId::from_random(rand::random()), confirm };
+        let left = remains::consequences(&state, &command, &family, controllers::now(&state));
         let intent =
-            Intent::new(Command::Backup(backup::Command::Erase(order))).once(key).with_consequences(left);
+            Intent::new(Command::Backup(backup::Command::Erase(command))).once(key).with_consequences(left);
         let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &outcome.answer else {
             return Err(status::odd_answer("an operation"));

@@ -184,10 +184,10 @@ impl GroupService for GroupHandler {
     ) -> Result<Response<v1::UpdateGroupConfigResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
-        let name = order.group.clone();
+        let command = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
+        let name = command.group.clone();
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
+        let intent = Intent::new(Command::UpdateGroupConfig(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateGroupConfigResponse {
             config: Some(convert::group_config(&answered.state, &name)),

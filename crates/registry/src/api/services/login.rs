@@ -8,7 +8,7 @@ use aws_lc_rs::{digest as hash, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use reeve_convert::{self as convert, BadField, time};
-use reeve_domain::access::database_login::{self, Access, Login, Order};
+use reeve_domain::access::database_login::{self, Access, Login, LoginCommand};
 use reeve_domain::access::identity::session;
 use reeve_domain::access::role::Action;
 use reeve_domain::ids::LoginId;
@@ -121,7 +121,7 @@ impl LoginService for LoginHandler {
         let key = self.ctx.key(&call, &wire)?;
         let login = login_id(&wire.login)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let intent = Intent::new(Command::Login(Order::Revoke { tenant, login })).once(key);
+        let intent = Intent::new(Command::Login(LoginCommand::Revoke { tenant, login })).once(key);
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RevokeLoginResponse {}))
     }
@@ -151,7 +151,7 @@ impl LoginService for LoginHandler {
         });
         let statuses: BTreeMap<LoginId, database_login::Status> = statuses.collect();
         if !statuses.is_empty() {
-            let report = Command::Login(Order::Report { agent, statuses });
+            let report = Command::Login(LoginCommand::Report { agent, statuses });
             self.ctx.propose(&call, permit, Intent::new(report)).await?;
         }
         Ok(Response::new(v1::SyncLoginsResponse::default()))
@@ -185,7 +185,7 @@ impl LoginHandler {
         let password = self.ctx.node.authority.new_password();
         let password = password.map_err(|error| status::internal("making a password", &error))?;
         let id = LoginId::from_random(rand::random());
-        let order = database_login::Create {
+        let command = database_login::Create {
             id: id.clone(),
             tenant: tenant.clone(),
             access,
@@ -194,7 +194,7 @@ impl LoginHandler {
             verifier: verifier(&password, &rand::random::<[u8; 16]>()),
             duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
         };
-        let intent = Intent::new(Command::Login(Order::Create(Box::new(order))));
+        let intent = Intent::new(Command::Login(LoginCommand::Create(Box::new(command))));
         let revision = self.ctx.propose(call, permit, intent).await?.revision;
         let reported = async {
             self.ctx.reach(revision).await;
@@ -218,7 +218,7 @@ impl LoginHandler {
 
     async fn release(&self, call: &AdmittedCall, login: LoginId) -> Result<(), Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, Action::KnowSelf, None)?;
-        let intent = Intent::new(Command::Login(Order::Release { login }));
+        let intent = Intent::new(Command::Login(LoginCommand::Release { login }));
         self.ctx.propose(call, permit, intent).await.map(drop)
     }
 

@@ -9,7 +9,7 @@ use reeve_domain::machine::request::Key;
 use reeve_domain::schema::migration::migrate::is_in_use;
 use reeve_domain::schema::migration::rollout::Selection;
 use reeve_domain::tenant::maintenance::{
-    self, CONFIRMATION, Manage, Order, PER_GROUP_MAX, Run, Start, TENANTS_MAX,
+    self, CONFIRMATION, MaintenanceCommand, Manage, PER_GROUP_MAX, Run, Start, TENANTS_MAX,
 };
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, Tenant, TenantId};
@@ -55,14 +55,14 @@ impl MaintenanceService for MaintenanceHandler {
                 wire.validate_only,
             )?;
         }
-        let order = Start {
+        let command = Start {
             id: MaintenanceId::from_random(rand::random()),
             job,
             per_group: wire.per_group.max(1),
             tenants,
         };
-        let tenant = order.only_tenant().cloned();
-        let run = self.propose(&call, Order::Start(order), tenant, key, wire.validate_only);
+        let tenant = command.only_tenant().cloned();
+        let run = self.propose(&call, MaintenanceCommand::Start(command), tenant, key, wire.validate_only);
         Ok(Response::new(v1::StartMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 
@@ -112,7 +112,7 @@ impl MaintenanceService for MaintenanceHandler {
     ) -> Result<Response<v1::CancelMaintenanceResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let run = self.manage(&call, Order::Cancel, &wire.maintenance, key, wire.validate_only);
+        let run = self.manage(&call, MaintenanceCommand::Cancel, &wire.maintenance, key, wire.validate_only);
         Ok(Response::new(v1::CancelMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 
@@ -122,7 +122,7 @@ impl MaintenanceService for MaintenanceHandler {
     ) -> Result<Response<v1::RetryMaintenanceResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let run = self.manage(&call, Order::Retry, &wire.maintenance, key, wire.validate_only);
+        let run = self.manage(&call, MaintenanceCommand::Retry, &wire.maintenance, key, wire.validate_only);
         Ok(Response::new(v1::RetryMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 }
@@ -131,7 +131,7 @@ impl MaintenanceHandler {
     async fn manage(
         &self,
         call: &AdmittedCall,
-        order: fn(Manage) -> Order,
+        order: fn(Manage) -> MaintenanceCommand,
         id: &str,
         key: Key,
         validate_only: bool,
@@ -147,13 +147,13 @@ impl MaintenanceHandler {
     async fn propose(
         &self,
         call: &AdmittedCall,
-        order: Order,
+        command: MaintenanceCommand,
         only_tenant: Option<TenantId>,
         key: Key,
         validate_only: bool,
     ) -> Result<v1::Maintenance, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), only_tenant.as_ref())?;
-        let intent = Intent::new(Command::Maintenance(order)).once(key);
+        let intent = Intent::new(Command::Maintenance(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Maintenance(id) = &answered.answer else {
             return Err(status::odd_answer("a maintenance run"));

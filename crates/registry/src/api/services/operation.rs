@@ -136,11 +136,11 @@ impl OperationService for OperationHandler {
         let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
-        let order = Cancel { operation: operation.clone(), reason };
+        let command = Cancel { operation: operation.clone(), reason };
         let changed = self
             .change(
                 &call,
-                Intent::new(Command::CancelOperation(order)).once(key),
+                Intent::new(Command::CancelOperation(command)).once(key),
                 &operation,
                 wire.validate_only,
             )
@@ -156,11 +156,11 @@ impl OperationService for OperationHandler {
         let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
-        let order = Retry { operation: operation.clone(), reason };
+        let command = Retry { operation: operation.clone(), reason };
         let changed = self
             .change(
                 &call,
-                Intent::new(Command::RetryOperation(order)).once(key),
+                Intent::new(Command::RetryOperation(command)).once(key),
                 &operation,
                 wire.validate_only,
             )
@@ -191,13 +191,13 @@ impl OperationService for OperationHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let limits = wire.limits.ok_or_else(|| BadField::new("limits", "is required"))?;
-        let order = SetLimits {
+        let command = SetLimits {
             limits: convert::wanted_limits_from_wire(limits)?,
             instead_of: wire.instead_of.map(convert::operation_limits_from_wire),
         };
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::SetOperationLimits(order)).once(key);
+        let intent = Intent::new(Command::SetOperationLimits(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let limits = answered.state.cluster.operation_limits();
         Ok(Response::new(v1::SetOperationLimitsResponse { limits: Some(convert::operation_limits(limits)) }))

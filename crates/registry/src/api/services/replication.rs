@@ -203,8 +203,8 @@ pub(crate) async fn manage(
             });
         }
         RequestedAction::ResumeReverted(requested) => {
-            let order = reverted::Order::Resume { group: name.clone(), requested, reason };
-            let intent = Intent::new(Command::Reverted(order)).once(key);
+            let command = reverted::RevertedCommand::Resume { group: name.clone(), requested, reason };
+            let intent = Intent::new(Command::Reverted(command)).once(key);
             let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
             return Ok(v1::ManageReplicationResponse {
                 status: Some(shown(ctx, &answered.state, &name, &view)?),
@@ -276,8 +276,8 @@ pub(crate) async fn manage(
     if may_lose_unlogged {
         consequences.extend(unlogged::consequence(&state, group, &view.seen));
     }
-    let order = Manage { group: name.clone(), action, reason };
-    let intent = Intent::new(Command::ManageReplication(order)).once(key).with_consequences(consequences);
+    let command = Manage { group: name.clone(), action, reason };
+    let intent = Intent::new(Command::ManageReplication(command)).once(key).with_consequences(consequences);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::ManageReplicationResponse { status: Some(shown(ctx, &answered.state, &name, &view)?) })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::schema::migration::{Order, trial};
+use reeve_domain::schema::migration::{MigrationCommand, trial};
 use reeve_domain::schema::{self, Chunk, ChunkHash, Push, Pushed, StoredChunk, Upload};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, State, digest};
@@ -64,13 +64,13 @@ impl SchemaService for SchemaHandler {
             let mut create = scratch::tenant(&self.ctx, trial::PREFIX, channel)?;
             create.channel =
                 Name::parse(create.slug.as_str()).map_err(|error| BadField::new("channel", error))?;
-            let order = Order::TryPush(Box::new(trial::TryPush {
+            let command = MigrationCommand::TryPush(Box::new(trial::TryPush {
                 create,
                 push,
                 without_baseline: wire.trial_without_baseline,
             }));
             let answered =
-                self.ctx.propose(&call, permit, Intent::new(Command::Migration(order)).once(key)).await?;
+                self.ctx.propose(&call, permit, Intent::new(Command::Migration(command)).once(key)).await?;
             return Ok(Response::new(v1::PushSchemaResponse {
                 trial_operation: scratch::operation_id(&answered.answer)?,
                 ..Default::default()
@@ -102,7 +102,7 @@ impl SchemaService for SchemaHandler {
         let key = self.ctx.key(&call, &wire)?;
         let name = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::Migration(Order::DeleteChannel(name.clone()))).once(key);
+        let intent = Intent::new(Command::Migration(MigrationCommand::DeleteChannel(name.clone()))).once(key);
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await.map_err(|refused| {
             let state = self.ctx.state();
             match refused.code() == tonic::Code::InvalidArgument && !state.schemas.contains_key(&name) {

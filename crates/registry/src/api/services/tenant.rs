@@ -59,7 +59,8 @@ impl TenantService for TenantHandler {
                 schema_version: import.schema_version,
                 accept_differences: Accept::new(import.accept_differences, import.accept_row_differences),
             };
-            let order = migration::Order::TryImport(Box::new(trial::TryImport { create: order, load }));
+            let order =
+                migration::MigrationCommand::TryImport(Box::new(trial::TryImport { create: order, load }));
             let answered =
                 self.ctx.propose(&call, permit, Intent::new(Command::Migration(order)).once(key)).await?;
             return Ok(Response::new(v1::CreateTenantResponse {
@@ -153,7 +154,7 @@ impl TenantService for TenantHandler {
         let text = if named.id.is_empty() { &named.slug } else { &named.id };
         let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
         if wire.update_mask.iter().any(|path| path == DATABASE_SETTINGS) {
-            let order = usage::Order::Configure(settings_change(id, named, &wire.update_mask)?);
+            let order = usage::UsageCommand::Configure(settings_change(id, named, &wire.update_mask)?);
             let intent = Intent::new(Command::Usage(order)).once(key);
             let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
             let (operation, tenant) = operation_of(&answered)?;
@@ -181,7 +182,7 @@ impl TenantService for TenantHandler {
                     quota.size_bytes = None;
                 }
             }
-            Command::Usage(usage::Order::SetLimits(Box::new(order)))
+            Command::Usage(usage::UsageCommand::SetLimits(Box::new(order)))
         } else {
             Command::UpdateTenant(order)
         };
@@ -233,7 +234,7 @@ impl TenantService for TenantHandler {
         let allowlist = convert::allowlist_from_wire(&wire.allowlist_cidrs)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = SetAllowlist {
+        let command = SetAllowlist {
             tenant,
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
@@ -241,7 +242,7 @@ impl TenantService for TenantHandler {
             turn: scheduling,
             ends_all: wire.ends_all,
         };
-        let intent = Intent::new(Command::SetAllowlist(order)).once(key);
+        let intent = Intent::new(Command::SetAllowlist(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::SetAllowlistResponse {

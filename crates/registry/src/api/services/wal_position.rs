@@ -33,12 +33,12 @@ pub(crate) async fn sync(
         return Err(reeve_convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary"))));
     }
     let review = ctx.node.replication.review_position(&state, group, &convert::report_from_wire(wire));
-    let Some(order) = review.order else {
+    let Some(command) = review.order else {
         return Ok(convert::response(&state, group, review.seen));
     };
     let committed = async {
         let permit = policy::for_controller(&ctx.node.consensus).await?;
-        policy::propose(&ctx.node, permit, Command::Reverted(order), COMMIT_TIMEOUT).await
+        policy::propose(&ctx.node, permit, Command::Reverted(command), COMMIT_TIMEOUT).await
     };
     // The command records either that the primary went back in time, or just a new position. A failed commit is
     // harmless in both cases. In the first case, the agent reports the problem again in its next call. In the second

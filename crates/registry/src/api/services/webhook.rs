@@ -10,7 +10,7 @@ use reeve_domain::secret::Sealed;
 use reeve_domain::stream::allowed_hosts::{self, Destination};
 use reeve_domain::stream::webhook::delivery::Progress;
 use reeve_domain::stream::webhook::event::EventType;
-use reeve_domain::stream::webhook::{self, Order, Spec, Update, Webhook};
+use reeve_domain::stream::webhook::{self, Spec, Update, Webhook, WebhookCommand};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, Stamp, State};
 use reeve_proto::error::{self, Reason};
@@ -45,8 +45,8 @@ impl WebhookService for WebhookHandler {
         let key = self.ctx.key(&call, &wire)?;
         let spec = self.spec(&call, &wire)?;
         let name = spec.name.clone();
-        let order = Order::Create(Box::new(spec));
-        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let command = WebhookCommand::Create(Box::new(spec));
+        let outcome = self.propose(&call, key, command, wire.validate_only).await?;
         // A retried request must not reveal any secret except the one that the first attempt created. So refuse the
         // retry if the secret has been rotated since, or if a newer webhook has taken the name.
         let hook = find(&outcome.state, &name)?;
@@ -70,8 +70,8 @@ impl WebhookService for WebhookHandler {
         let key = self.ctx.key(&call, &wire)?;
         let update = self.update(&call, &wire)?;
         let name = update.name.clone();
-        let order = Order::Update(Box::new(update));
-        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let command = WebhookCommand::Update(Box::new(update));
+        let outcome = self.propose(&call, key, command, wire.validate_only).await?;
         let hook = find(&outcome.state, &name)?;
         let secret_key = match &hook.rotation {
             _ if wire.validate_only || !wire.rotate_secret => String::new(),
@@ -115,8 +115,8 @@ impl WebhookService for WebhookHandler {
     ) -> Result<Response<v1::RemoveWebhookResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = Order::Remove(parse::name("name", &wire.name)?);
-        self.propose(&call, key, order, wire.validate_only).await?;
+        let command = WebhookCommand::Remove(parse::name("name", &wire.name)?);
+        self.propose(&call, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveWebhookResponse {}))
     }
 
@@ -127,7 +127,8 @@ impl WebhookService for WebhookHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let name = parse::name("name", &wire.name)?;
-        let outcome = self.propose(&call, key, Order::Test(name.clone()), wire.validate_only).await?;
+        let outcome =
+            self.propose(&call, key, WebhookCommand::Test(name.clone()), wire.validate_only).await?;
         if wire.validate_only {
             return Ok(Response::new(v1::TestWebhookResponse::default()));
         }
@@ -155,8 +156,8 @@ impl WebhookService for WebhookHandler {
         let micros = wire.since.as_ref().and_then(time::micros);
         let micros = micros.ok_or_else(|| BadField::new("since", "must be a time from 1970 to 9999"))?;
         let since = Stamp(micros.unsigned_abs() / 1_000);
-        let order = Order::Replay { name: name.clone(), since };
-        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let command = WebhookCommand::Replay { name: name.clone(), since };
+        let outcome = self.propose(&call, key, command, wire.validate_only).await?;
         let (state, log) = (&outcome.state, &outcome.state.webhooks.log);
         let replayed = Progress { scanned: log.position_before(since), ..Progress::default() };
         let oldest = log.after(0).next().map(|(_, event)| event.at);
@@ -186,11 +187,11 @@ impl WebhookService for WebhookHandler {
     ) -> Result<Response<v1::ChangeAllowedHostsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = Order::ChangeAllowedHosts {
+        let command = WebhookCommand::ChangeAllowedHosts {
             add: each("add", &wire.add, allowed_hosts::parse_rule)?,
             remove: each("remove", &wire.remove, allowed_hosts::parse_rule)?,
         };
-        let outcome = self.propose(&call, key, order, wire.validate_only).await?;
+        let outcome = self.propose(&call, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::ChangeAllowedHostsResponse { hosts: outcome.state.allowed_hosts.rules() }))
     }
 }
@@ -200,11 +201,11 @@ impl WebhookHandler {
         &self,
         call: &AdmittedCall,
         key: Key,
-        order: Order,
+        command: WebhookCommand,
         validate_only: bool,
     ) -> Result<ProposalOutcome, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::Webhook(order)).once(key);
+        let intent = Intent::new(Command::Webhook(command)).once(key);
         self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await
     }
 

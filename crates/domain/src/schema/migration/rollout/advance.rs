@@ -56,13 +56,13 @@ impl Advance {
 pub(in crate::schema::migration) fn advance(
     state: &mut State,
     at: Stamp,
-    order: Advance,
+    command: Advance,
 ) -> Result<Change, Refusal> {
-    let rollout = super::find(state, order.rollout.as_str())?.clone();
+    let rollout = super::find(state, command.rollout.as_str())?.clone();
     if rollout.status != Status::Running {
         return Ok(Change::none());
     }
-    match order.next {
+    match command.next {
         Move::Migrate { tenant, operation } => start_migration(state, at, rollout, tenant, operation),
         Move::EndWave => Ok(end_wave(state, at, rollout)),
         Move::ErrorsChecked { wave, problem } => Ok(errors::checked(state, rollout, wave, problem)),

@@ -86,24 +86,24 @@ pub(in crate::schema::migration) fn start(
     state: &mut State,
     at: Stamp,
     actor: &str,
-    order: Start,
+    command: Start,
 ) -> Result<Change, Refusal> {
-    let to = check(state, &order)?;
+    let to = check(state, &command)?;
     let mut rollout = Rollout {
-        id: order.id,
-        channel: order.channel,
+        id: command.id,
+        channel: command.channel,
         status: Status::Running,
         is_rolling_back: false,
         from: to,
         to,
-        selection: order.selection,
+        selection: command.selection,
         waves: Vec::new(),
         has_canary: false,
         wave: 0,
-        per_instance: order.per_instance,
+        per_instance: command.per_instance,
         max_failures: 0,
-        soak_ms: order.soak_ms,
-        locks: order.locks,
+        soak_ms: command.soak_ms,
+        locks: command.locks,
         data_loss_accepted_from: None,
         members: OrdMap::new(),
         failures: OrdMap::new(),
@@ -116,11 +116,11 @@ pub(in crate::schema::migration) fn start(
         ended: None,
         started: state.revision.next(),
         jobs: None,
-        max_errors: order.max_errors,
+        max_errors: command.max_errors,
         awaits_error_check: false,
-        watch_ms: order.watch.as_ref().map(|watch| watch.ms),
+        watch_ms: command.watch.as_ref().map(|watch| watch.ms),
     };
-    add_named_copies(state, &mut rollout, &order.canary);
+    add_named_copies(state, &mut rollout, &command.canary);
     let is_due = |tenant: &&Tenant| {
         tenant.schema.channel == rollout.channel
             && is_in_use(tenant)
@@ -135,9 +135,9 @@ pub(in crate::schema::migration) fn start(
         )?;
     }
     rollout.from = most_common_version(state, &rollout);
-    rollout.max_failures = order.max_failures.of(tenants.len());
-    let ranks = Ranks::of(order.watch.as_ref());
-    let division = waves::divide(state, tenants, &order.canary, &order.waves, &ranks)?;
+    rollout.max_failures = command.max_failures.of(tenants.len());
+    let ranks = Ranks::of(command.watch.as_ref());
+    let division = waves::divide(state, tenants, &command.canary, &command.waves, &ranks)?;
     rollout.has_canary = division.has_canary;
     for (wave, (name, tenants)) in (0..).zip(division.waves) {
         rollout.waves.push(name);
@@ -192,21 +192,21 @@ fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
 }
 
 /// Validates the order, and returns the target version.
-fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
-    let channel = versions::pushed(state, &order.channel)?;
-    if state.migrations.rollouts.contains_key(&order.id) {
-        return Err(Refusal::AlreadyExists(format!("rollout {}", order.id)));
+fn check(state: &State, command: &Start) -> Result<u32, Refusal> {
+    let channel = versions::pushed(state, &command.channel)?;
+    if state.migrations.rollouts.contains_key(&command.id) {
+        return Err(Refusal::AlreadyExists(format!("rollout {}", command.id)));
     }
-    super::check_none_open(state, &order.channel)?;
-    if let Some(unknown) = order.selection.regions.iter().find(|name| !state.regions.contains_key(*name)) {
+    super::check_none_open(state, &command.channel)?;
+    if let Some(unknown) = command.selection.regions.iter().find(|name| !state.regions.contains_key(*name)) {
         return Err(Refusal::RegionUnknown(unknown.clone()));
     }
-    for (key, value) in &order.selection.labels {
+    for (key, value) in &command.selection.labels {
         waves::check_label(state, "labels", key, Some(value))?;
     }
-    match order.version.as_str() {
+    match command.version.as_str() {
         "" => Ok(channel.versions.len() as u32),
-        text => crate::schema::migration::version_names::resolve(state, &order.channel, channel, text),
+        text => crate::schema::migration::version_names::resolve(state, &command.channel, channel, text),
     }
 }
 

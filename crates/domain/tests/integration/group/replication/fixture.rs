@@ -51,8 +51,8 @@ pub fn manage(
     at: Stamp,
     revision: Revision,
 ) -> Result<(), Refusal> {
-    let order = Manage { group: group.name.clone(), action, reason: "a test".to_owned() };
-    replication.manage(group, &order, "operator", at, revision)
+    let command = Manage { group: group.name.clone(), action, reason: "a test".to_owned() };
+    replication.manage(group, &command, "operator", at, revision)
 }
 
 pub fn failover(target: Option<&str>, accept_data_loss: bool) -> Action {

@@ -34,14 +34,14 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
     assert_eq!(to_await(&world, Role::Primary), [], "the primary is running, so no member is awaited");
     assert_eq!(to_await(&world, Role::Stopped), [name("vn-2")]);
 
-    let order = Advance {
+    let command = Advance {
         group: name("vn-1"),
         planned_at: world.state.groups[&name("vn-1")].modified,
         transition: Transition::AwaitMembers([name("vn-2")].into()),
         unlogged_loss: None,
     };
     let (now, stopped) = (world.state.clock, seen(Role::Stopped));
-    advance(&mut world.state, now, order).unwrap();
+    advance(&mut world.state, now, command).unwrap();
     assert_eq!(to_await(&world, Role::Stopped), []);
     let decide = |world: &TestCluster| {
         let group = &world.state.groups[&name("vn-1")];

@@ -73,8 +73,8 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
         [(1, None, "vn-1"), (2, None, "vn-1"), (3, Some("c"), "vn-9"), (4, Some("b"), "")]
     {
         let slug = format!("clinic-{serial}");
-        let order = Create { zone: wanted.map(name), ..world.order(serial, &slug, "vn", None) };
-        match world.say(Command::CreateTenant(order)).outcome {
+        let command = Create { zone: wanted.map(name), ..world.order(serial, &slug, "vn", None) };
+        match world.say(Command::CreateTenant(command)).outcome {
             Ok(_) => assert_eq!(world.state.find_tenant(&slug).unwrap().placement.group.as_str(), expected),
             Err(refusal) => {
                 assert!(expected.is_empty() && refusal.to_string().contains("in zone b"), "{refusal}")
@@ -178,8 +178,8 @@ fn the_history_and_the_audit_log_name_the_tenants_whose_unlogged_rows_a_stop_has
     assert_eq!(unlogged::lost_by_stop(&world.state, group, &seen, &Transition::ConfirmQuorum), None);
 
     let unlogged_loss = unlogged::lost_by_stop(&world.state, group, &seen, &transition);
-    let order = Advance { group: primary.clone(), planned_at: group.modified, transition, unlogged_loss };
-    let applied = world.say_as(Actor::Controller, Command::AdvanceReplication(order));
+    let command = Advance { group: primary.clone(), planned_at: group.modified, transition, unlogged_loss };
+    let applied = world.say_as(Actor::Controller, Command::AdvanceReplication(command));
     world.promote();
     let record = reeve_domain::audit::decode(&applied.record.unwrap().canonical).unwrap();
     let requester = world.state.replication[&primary].history[0].requester.as_ref().unwrap();

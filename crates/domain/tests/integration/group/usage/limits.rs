@@ -15,8 +15,8 @@ use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
 
 fn allow(world: &mut TestCluster, regions: &str) -> Result<(), Refusal> {
-    let order = Set { regions: Some(regions.split_whitespace().map(name).collect()), ..unchanged(1) };
-    set(world, order)
+    let command = Set { regions: Some(regions.split_whitespace().map(name).collect()), ..unchanged(1) };
+    set(world, command)
 }
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {

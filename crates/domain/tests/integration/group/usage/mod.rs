@@ -8,7 +8,7 @@ mod reports;
 
 use reeve_domain::group::ReportMember;
 use reeve_domain::group::usage::shortage::{self, Shortage};
-use reeve_domain::group::usage::{CAPABILITY, Order};
+use reeve_domain::group::usage::{CAPABILITY, UsageCommand};
 use reeve_domain::tenant::limits::{Quota, Set, SetQuota};
 use reeve_domain::tenant::{Class, Update};
 use reeve_domain::{Command, Refusal, TenantId};
@@ -41,7 +41,7 @@ fn quota(bytes: u64, blocks_growth: bool, size_bytes: Option<u64>) -> Set {
 }
 
 pub fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
-    let command = Command::Usage(Order::SetLimits(Box::new(order)));
+    let command = Command::Usage(UsageCommand::SetLimits(Box::new(order)));
     world.say(command).outcome.map(drop)
 }
 
@@ -65,10 +65,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     };
     let short = |shortage| {
         let (group, shortage) = (name("vn-1"), Some(shortage));
-        Command::Usage(Order::ReportShortage(shortage::Report { group, shortage }))
+        Command::Usage(UsageCommand::ReportShortage(shortage::Report { group, shortage }))
     };
     vec![
-        ("Usage", Command::Usage(Order::SetLimits(Box::new(limits)))),
+        ("Usage", Command::Usage(UsageCommand::SetLimits(Box::new(limits)))),
         ("Usage.disk", short(Shortage::Disk(name("vn-1")))),
         ("Usage.connections", short(Shortage::Connections(name("vn-1")))),
     ]

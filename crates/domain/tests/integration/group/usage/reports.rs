@@ -1,7 +1,7 @@
 //! Disk forecasts, shortages, alerts and the ranking of tenants.
 
 use reeve_domain::group::usage::disk::{Disk, Level, Purpose, Trend, default_min_free};
-use reeve_domain::group::usage::{Load, Order, Report, Reports, shortage};
+use reeve_domain::group::usage::{Load, Report, Reports, UsageCommand, shortage};
 use reeve_domain::monitoring::alert::{self, Kind};
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::monitoring::top_tenants::{self, By};
@@ -78,7 +78,7 @@ fn the_forecast_is_based_on_the_last_hour() {
 /// take a new tenant, or an empty string if it can.
 fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
     for report in shortage::plan(&world.state, reports, NOW) {
-        world.say(Command::Usage(Order::ReportShortage(report))).outcome.unwrap();
+        world.say(Command::Usage(UsageCommand::ReportShortage(report))).outcome.unwrap();
     }
     assert_eq!(shortage::plan(&world.state, reports, NOW), []);
     let region = name("vn");

@@ -8,12 +8,12 @@ use reeve_domain::{Applied, Command, Event, OperationId, TenantId};
 use crate::fixture::TestCluster;
 
 fn scan(world: &mut TestCluster, serial: u64) {
-    let order = Scan {
+    let command = Scan {
         tenant: TenantId::from_random(1),
         operation: OperationId::from_random(serial),
         turn: SchedulingOptions { queue: true, priority: Priority::Normal },
     };
-    world.say(Command::ScanTenant(order)).outcome.unwrap();
+    world.say(Command::ScanTenant(command)).outcome.unwrap();
 }
 
 /// Reports every step of an operation as done. Returns the result of applying the last report.

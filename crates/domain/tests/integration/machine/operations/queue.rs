@@ -328,12 +328,12 @@ fn operations_with_the_same_timestamp_start_in_log_order() {
     scan(&mut world, 50, 1, SchedulingOptions::default());
     // Queue these out of id order and without advancing the clock, so that only the log gives their order.
     for serial in [42, 41, 43] {
-        let order = Scan {
+        let command = Scan {
             tenant: TenantId::from_random(1),
             operation: OperationId::from_random(serial),
             turn: QUEUE,
         };
-        world.say(Command::ScanTenant(order)).outcome.unwrap();
+        world.say(Command::ScanTenant(command)).outcome.unwrap();
     }
     for (done, next) in [(50, 42), (42, 41), (41, 43)] {
         finish(&mut world, done);
@@ -537,9 +537,9 @@ fn queues_are_bounded() {
     // A repeated request ID normally gets the stored answer. State does not store a `QueueFull` refusal, so the same
     // request succeeds once the queue has space.
     let late = |world: &mut TestCluster| {
-        let order =
+        let command =
             Scan { tenant: TenantId::from_random(1), operation: OperationId::from_random(51), turn: QUEUE };
-        world.ask("r-51", 1, Command::ScanTenant(order)).outcome
+        world.ask("r-51", 1, Command::ScanTenant(command)).outcome
     };
     assert!(matches!(late(&mut world), Err(Refusal::QueueFull { .. })));
     finish(&mut world, 2);

@@ -42,8 +42,8 @@ fn with_copy(version: u32) -> TestCluster {
 }
 
 /// Runs a rollout, and returns the copy's version afterwards.
-fn roll_out(world: &mut TestCluster, order: Start) -> u32 {
-    start(world, order).outcome.unwrap();
+fn roll_out(world: &mut TestCluster, command: Start) -> u32 {
+    start(world, command).outcome.unwrap();
     run_to_end(world);
     world.state.tenants[&tenant(COPY)].schema.applied
 }

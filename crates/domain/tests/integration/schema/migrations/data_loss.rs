@@ -4,7 +4,7 @@ use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::group::ReportMember;
 use reeve_domain::machine::operation::{Outcome, Report, StepResult};
 use reeve_domain::schema::Push;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::data_loss::{CAPABILITY, DATA_LOSS, Plan};
 use reeve_domain::schema::migration::migrate::{Changed, Migrate};
 use reeve_domain::schema::migration::rollout::{Action, Budget, Manage, Start, Status};
@@ -19,23 +19,23 @@ const RESUME: Action = Action::Resume { skip_failed: false, max_failures: None }
 /// Each order that can accept a loss, with the name of its golden file.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
-        ("Migration.Migrate.accept_data_loss", Order::Migrate(migrate_request(&cluster(), 1, 7))),
+        ("Migration.Migrate.accept_data_loss", MigrationCommand::Migrate(migrate_request(&cluster(), 1, 7))),
         ("Migration.StartRollout.accept_data_loss", starting()),
         ("Migration.ManageRollout.accept_data_loss", managing(RESUME)),
         (
             "Migration.ExecRollout.accept_data_loss",
-            Order::ExecRollout(Box::new(super::exec::order(1, "1.0"))),
+            MigrationCommand::ExecRollout(Box::new(super::exec::order(1, "1.0"))),
         ),
     ];
     orders.into_iter().map(|(name, order)| (name, accepting(order))).collect()
 }
 
-fn starting() -> Order {
-    Order::StartRollout(Box::new(one_wave()))
+fn starting() -> MigrationCommand {
+    MigrationCommand::StartRollout(Box::new(one_wave()))
 }
 
-fn managing(action: Action) -> Order {
-    Order::ManageRollout(Manage {
+fn managing(action: Action) -> MigrationCommand {
+    MigrationCommand::ManageRollout(Manage {
         rollout: "ehr".into(),
         action,
         accept_data_loss: false,
@@ -43,14 +43,14 @@ fn managing(action: Action) -> Order {
     })
 }
 
-fn accepting(mut order: Order) -> Command {
-    order.accept_data_loss();
-    Command::Migration(order)
+fn accepting(mut command: MigrationCommand) -> Command {
+    command.accept_data_loss();
+    Command::Migration(command)
 }
 
 /// How many tenants an order would migrate without an acceptance, and the versions.
-fn planned(world: &TestCluster, order: &Order) -> Option<(usize, Vec<u32>)> {
-    Plan::of(&world.state, order).map(|plan| (plan.tenants.len(), plan.versions().into_iter().collect()))
+fn planned(world: &TestCluster, command: &MigrationCommand) -> Option<(usize, Vec<u32>)> {
+    Plan::of(&world.state, command).map(|plan| (plan.tenants.len(), plan.versions().into_iter().collect()))
 }
 
 fn is_protected(world: &TestCluster, tenant: &TenantId) -> bool {

@@ -2,7 +2,7 @@
 
 use reeve_domain::machine::operation::{Outcome, StepResult};
 use reeve_domain::monitoring::alert::Kind;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::drift::{Checked, Request, Start};
 use reeve_domain::schema::migration::plan::{drift_checks, overdue_drift_checks};
 use reeve_domain::{Actor, Command, OperationId, Stamp};
@@ -11,10 +11,11 @@ use super::fixture::*;
 use crate::fixture::TestCluster;
 
 pub(super) fn start_check(world: &mut TestCluster, number: u64) -> OperationId {
-    let request = Order::RequestDriftChecks(Request::Tenant(tenant(number)));
+    let request = MigrationCommand::RequestDriftChecks(Request::Tenant(tenant(number)));
     world.say(Command::Migration(request)).outcome.unwrap();
     let operation = new_operation(world);
-    let start = Order::StartDriftCheck(Start { tenant: tenant(number), operation: operation.clone() });
+    let start =
+        MigrationCommand::StartDriftCheck(Start { tenant: tenant(number), operation: operation.clone() });
     world.say_as(Actor::Controller, Command::Migration(start)).outcome.unwrap();
     operation
 }
@@ -36,7 +37,7 @@ fn daily_checks_run_two_at_a_time_per_group_and_only_on_agents_that_support_them
     let now = Stamp(world.now);
     let due = overdue_drift_checks(&world.state, now);
     assert_eq!(due, [1, 2, 3].map(tenant));
-    let request = Order::RequestDriftChecks(Request::Scheduled(due));
+    let request = MigrationCommand::RequestDriftChecks(Request::Scheduled(due));
     world.say_as(Actor::Controller, Command::Migration(request)).outcome.unwrap();
     assert!(overdue_drift_checks(&world.state, now).is_empty());
 

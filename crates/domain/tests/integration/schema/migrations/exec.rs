@@ -2,7 +2,7 @@
 
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::operation::{self, Goal, Outcome, Report};
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::build_template::{Build, Template};
 use reeve_domain::schema::migration::migrate::{self, LockLimits};
 use reeve_domain::schema::migration::rollout::{Action, Budget, Exec, NO_RUNNER, Start, Status};
@@ -13,11 +13,11 @@ use super::fixture::*;
 use crate::fixture::schema::{file, push_of, upload};
 use crate::fixture::{TestCluster, name};
 
-pub fn build(world: &TestCluster, serial: u64, version: &str) -> Order {
+pub fn build(world: &TestCluster, serial: u64, version: &str) -> MigrationCommand {
     let mut create = world.order(serial, &format!("template-{serial}"), "vn", None);
     create.regions.clear();
     let template = Template { version: version.into(), extensions: vec!["vector".into()] };
-    Order::BuildTemplate(Box::new(Build { create, template }))
+    MigrationCommand::BuildTemplate(Box::new(Build { create, template }))
 }
 
 pub fn order(serial: u64, version: &str) -> Exec {
@@ -31,7 +31,7 @@ pub fn order(serial: u64, version: &str) -> Exec {
 
 fn exec(world: &mut TestCluster, order: Exec) -> Applied {
     world.say(upload(&order.start.version));
-    world.say(Command::Migration(Order::ExecRollout(Box::new(order))))
+    world.say(Command::Migration(MigrationCommand::ExecRollout(Box::new(order))))
 }
 
 fn empty() -> TestCluster {
@@ -221,7 +221,7 @@ fn a_channel_cannot_mix_migration_commands_and_sql_files() {
         accept_data_loss: false,
     };
     let advice = "reeve rollout exec ehr --name r6";
-    assert!(refusal(world.say(Command::Migration(Order::Migrate(migrate)))).contains(advice));
+    assert!(refusal(world.say(Command::Migration(MigrationCommand::Migrate(migrate)))).contains(advice));
     assert!(refusal(start(&mut world, one_wave())).contains(advice));
     assert!(world.push("a", push_of("a")).unwrap_err().to_string().contains(advice));
     assert!(refusal(exec(&mut world, order(7, "r2"))).contains("an earlier version"));

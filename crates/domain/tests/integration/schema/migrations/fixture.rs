@@ -6,7 +6,7 @@ use reeve_domain::machine::operation::{Outcome, Report, StepResult};
 use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::alert_rules::{AlertInputs, evaluate};
 use reeve_domain::monitoring::health::AgeLimits;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::migrate::{self, Changed, LockLimits};
 use reeve_domain::schema::migration::plan::{Decision, plan};
 use reeve_domain::schema::migration::rollout::{
@@ -39,10 +39,10 @@ pub fn cluster() -> TestCluster {
 }
 
 pub fn onboard(world: &mut TestCluster, number: u64, region: &str) {
-    let mut order = world.order(number, &format!("clinic-{number}"), region, None);
+    let mut command = world.order(number, &format!("clinic-{number}"), region, None);
     let tier = if number % 2 == 1 { "free" } else { "paid" };
-    order.labels.insert("tier".into(), tier.into());
-    world.say(Command::CreateTenant(order)).outcome.unwrap();
+    command.labels.insert("tier".into(), tier.into());
+    world.say(Command::CreateTenant(command)).outcome.unwrap();
     while world.report(&world.operation(number), Outcome::Done).is_some() {}
 }
 
@@ -76,13 +76,13 @@ pub fn one_wave() -> Start {
     }
 }
 
-pub fn start(world: &mut TestCluster, order: Start) -> Applied {
-    world.say(Command::Migration(Order::StartRollout(Box::new(order))))
+pub fn start(world: &mut TestCluster, command: Start) -> Applied {
+    world.say(Command::Migration(MigrationCommand::StartRollout(Box::new(command))))
 }
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage {
+    world.say(Command::Migration(MigrationCommand::ManageRollout(Manage {
         rollout,
         action,
         accept_data_loss: false,
@@ -100,8 +100,8 @@ pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
 
 pub fn advance(world: &mut TestCluster, next: Move) {
     let rollout = latest(world).id.clone();
-    let order = Order::AdvanceRollout(Advance { rollout, next });
-    world.say_as(Actor::Controller, Command::Migration(order)).outcome.unwrap();
+    let command = MigrationCommand::AdvanceRollout(Advance { rollout, next });
+    world.say_as(Actor::Controller, Command::Migration(command)).outcome.unwrap();
 }
 
 pub fn new_operation(world: &TestCluster) -> OperationId {
@@ -159,7 +159,7 @@ pub fn succeed(world: &mut TestCluster, tenant: &TenantId) {
 pub fn migrate_alone(world: &mut TestCluster, number: u64, version: u32) {
     let request = migrate_request(world, number, version);
     let operation = request.operation.clone();
-    world.say(Command::Migration(Order::Migrate(request))).outcome.unwrap();
+    world.say(Command::Migration(MigrationCommand::Migrate(request))).outcome.unwrap();
     report(world, &operation, at_version(version, true));
 }
 

@@ -5,7 +5,7 @@ use reeve_domain::schema::migration::migrate::{self, LockLimits, Repair};
 use reeve_domain::schema::migration::rollout::{
     Action, Advance, Budget, Canary, Manage, Move, Start, Watch, WaveRule,
 };
-use reeve_domain::schema::migration::{Order, change_channel, drift};
+use reeve_domain::schema::migration::{MigrationCommand, change_channel, drift};
 use reeve_domain::{Command, OperationId};
 
 use super::drift::{found, start_check};
@@ -51,23 +51,26 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let next = Move::ErrorsChecked { wave: 1, problem: Some("new errors".to_owned()) };
     let checked = Advance { rollout: start.id.clone(), next };
     let orders = [
-        ("Migration.Migrate", Order::Migrate(migrate)),
-        ("Migration.Pin", Order::Pin(pin)),
-        ("Migration.ChangeChannel", Order::ChangeChannel(change)),
-        ("Migration.RequestDriftChecks", Order::RequestDriftChecks(drift::Request::Channel(name("ehr")))),
-        ("Migration.StartDriftCheck", Order::StartDriftCheck(check)),
-        ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
-        ("Migration.ManageRollout", Order::ManageRollout(manage)),
-        ("Migration.ManageRollout.reason", Order::ManageRollout(pause)),
-        ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
-        ("Migration.StartRollout.max_errors", Order::StartRollout(Box::new(watching))),
-        ("Migration.StartRollout.watch", Order::StartRollout(Box::new(busy))),
-        ("Migration.AdvanceRollout.errors", Order::AdvanceRollout(checked)),
+        ("Migration.Migrate", MigrationCommand::Migrate(migrate)),
+        ("Migration.Pin", MigrationCommand::Pin(pin)),
+        ("Migration.ChangeChannel", MigrationCommand::ChangeChannel(change)),
+        (
+            "Migration.RequestDriftChecks",
+            MigrationCommand::RequestDriftChecks(drift::Request::Channel(name("ehr"))),
+        ),
+        ("Migration.StartDriftCheck", MigrationCommand::StartDriftCheck(check)),
+        ("Migration.StartRollout", MigrationCommand::StartRollout(Box::new(start))),
+        ("Migration.ManageRollout", MigrationCommand::ManageRollout(manage)),
+        ("Migration.ManageRollout.reason", MigrationCommand::ManageRollout(pause)),
+        ("Migration.AdvanceRollout", MigrationCommand::AdvanceRollout(advance)),
+        ("Migration.StartRollout.max_errors", MigrationCommand::StartRollout(Box::new(watching))),
+        ("Migration.StartRollout.watch", MigrationCommand::StartRollout(Box::new(busy))),
+        ("Migration.AdvanceRollout.errors", MigrationCommand::AdvanceRollout(checked)),
         ("Migration.BuildTemplate", super::exec::build(&cluster(), 50, "1.0")),
-        ("Migration.ExecRollout", Order::ExecRollout(Box::new(super::exec::order(1, "1.0")))),
+        ("Migration.ExecRollout", MigrationCommand::ExecRollout(Box::new(super::exec::order(1, "1.0")))),
     ];
     orders
-        .map(|(file, order)| (file, Command::Migration(order)))
+        .map(|(file, command)| (file, Command::Migration(command)))
         .into_iter()
         .chain(super::new_tenants::commands())
         .chain(super::data_loss::commands())
@@ -79,8 +82,8 @@ fn a_state_with_a_rollout_is_read_as_it_was_written() {
     let mut world = cluster();
     let check = start_check(&mut world, 6);
     report(&mut world, &check, found(1));
-    let order = Start { canary: Canary::Count(3), ..one_wave() };
-    start(&mut world, order);
+    let command = Start { canary: Canary::Count(3), ..one_wave() };
+    start(&mut world, command);
     let started = round(&mut world);
     succeed(&mut world, &started[0]);
     fail(&mut world, &started[1]);

@@ -5,7 +5,7 @@
 use reeve_domain::machine::operation::{SchedulingOptions, StepResult};
 use reeve_domain::schema::migration::migrate::{self, Changed, LockLimits, Migrate};
 use reeve_domain::schema::migration::rollout::Action;
-use reeve_domain::schema::migration::{Order, change_channel};
+use reeve_domain::schema::migration::{MigrationCommand, change_channel};
 use reeve_domain::schema::{Baseline, CAPABILITY, Channel, Migration, Push};
 use reeve_domain::{Command, Refusal};
 
@@ -48,16 +48,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-fn push(world: &mut TestCluster, order: Push) -> Result<bool, Refusal> {
-    let baseline = order.baseline.iter().map(|baseline| &baseline.migration);
-    let files = order.versions.iter().chain(baseline);
+fn push(world: &mut TestCluster, command: Push) -> Result<bool, Refusal> {
+    let baseline = command.baseline.iter().map(|baseline| &baseline.migration);
+    let files = command.versions.iter().chain(baseline);
     let contents: Vec<&str> = files.map(|one| one.file.checksum.as_str()).collect();
-    world.push(&contents.join(" "), order.clone()).map(|pushed| pushed.changed)
+    world.push(&contents.join(" "), command.clone()).map(|pushed| pushed.changed)
 }
 
-fn push_to(world: &mut TestCluster, channel: &str, order: Push) {
+fn push_to(world: &mut TestCluster, channel: &str, command: Push) {
     let channel = name(channel);
-    push(world, Push { channel, ..order }).unwrap();
+    push(world, Push { channel, ..command }).unwrap();
 }
 
 fn channel<'a>(world: &'a TestCluster, channel: &str) -> &'a Channel {
@@ -70,16 +70,16 @@ fn contents(world: &TestCluster) -> String {
 }
 
 fn change(world: &mut TestCluster, number: u64, to: &str) -> Result<(), Refusal> {
-    let order = Order::ChangeChannel(change_channel::Request {
+    let command = MigrationCommand::ChangeChannel(change_channel::Request {
         tenant: tenant(number),
         operation: new_operation(world),
         channel: name(to),
     });
-    world.say(Command::Migration(order)).outcome.map(drop)
+    world.say(Command::Migration(command)).outcome.map(drop)
 }
 
 fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
-    let order = Order::Migrate(migrate::Request {
+    let command = MigrationCommand::Migrate(migrate::Request {
         tenant: tenant(1),
         operation: new_operation(world),
         version: version.into(),
@@ -88,7 +88,7 @@ fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
         turn: SchedulingOptions::default(),
         accept_data_loss: false,
     });
-    world.say(Command::Migration(order)).outcome.map(drop)
+    world.say(Command::Migration(command)).outcome.map(drop)
 }
 
 /// Reports that tenant 1 has reached this version.
@@ -194,7 +194,7 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     reach(&mut world, 6, true);
 
     let pin = migrate::Pin { tenant: tenant(2), version: String::new(), unpin: false };
-    world.say(Command::Migration(Order::Pin(pin))).outcome.unwrap();
+    world.say(Command::Migration(MigrationCommand::Pin(pin))).outcome.unwrap();
     assert_refused(change(&mut world, 2, "other"), "reeve tenant unpin");
     start(&mut world, one_wave()).outcome.unwrap();
     assert_refused(change(&mut world, 1, "ehr"), "has an open rollout");
@@ -222,7 +222,7 @@ fn versions_applied_after_a_missing_version_are_kept_and_never_rolled_back() {
         accept_data_loss: false,
         reason: String::new(),
     };
-    world.say(Command::Migration(Order::ManageRollout(abort))).outcome.unwrap();
+    world.say(Command::Migration(MigrationCommand::ManageRollout(abort))).outcome.unwrap();
 
     migrate(&mut world, "5").unwrap();
     reach(&mut world, 7, false);

@@ -3,7 +3,7 @@
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::machine::operation::StepResult;
 use reeve_domain::schema::migration::migrate::{self, Changed, Migrate, Repair};
-use reeve_domain::schema::migration::{Order, mark};
+use reeve_domain::schema::migration::{MigrationCommand, mark};
 use reeve_domain::{Command, Refusal};
 
 use super::fixture::*;
@@ -26,8 +26,8 @@ fn request(
     repair: Option<Repair>,
     version: &str,
 ) -> Result<Migrate, Refusal> {
-    let order = migrate::Request { repair, version: version.into(), ..migrate_request(world, number, 0) };
-    world.say(Command::Migration(Order::Migrate(order))).outcome?;
+    let command = migrate::Request { repair, version: version.into(), ..migrate_request(world, number, 0) };
+    world.say(Command::Migration(MigrationCommand::Migrate(command))).outcome?;
     Ok(task(world, number))
 }
 

@@ -7,7 +7,7 @@ use reeve_domain::group::ReportMember;
 use reeve_domain::group::updates::software::Software;
 use reeve_domain::ids::RolloutId;
 use reeve_domain::schema::Push;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::rollout::{Action, Start};
 use reeve_domain::schema::migration::trial::{Load, TryImport, TryPush};
 use reeve_domain::schema::migration::versions::for_new_tenants;
@@ -27,18 +27,24 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let trial = TryPush { without_baseline: false, create: create.clone(), push: at_once("a") };
     vec![
         ("PushSchema.new_tenants_at_once", Command::PushSchema(at_once("a"))),
-        ("Migration.TryPush.new_tenants_at_once", Command::Migration(Order::TryPush(Box::new(trial)))),
+        (
+            "Migration.TryPush.new_tenants_at_once",
+            Command::Migration(MigrationCommand::TryPush(Box::new(trial))),
+        ),
         ("PushSchema.options", Command::PushSchema(push.clone())),
         (
             "Migration.TryPush",
-            Command::Migration(Order::TryPush(Box::new(TryPush {
+            Command::Migration(MigrationCommand::TryPush(Box::new(TryPush {
                 without_baseline: true,
                 create: create.clone(),
                 push,
             }))),
         ),
-        ("Migration.TryImport", Command::Migration(Order::TryImport(Box::new(TryImport { create, load })))),
-        ("Migration.DeleteChannel", Command::Migration(Order::DeleteChannel(name("ehr")))),
+        (
+            "Migration.TryImport",
+            Command::Migration(MigrationCommand::TryImport(Box::new(TryImport { create, load }))),
+        ),
+        ("Migration.DeleteChannel", Command::Migration(MigrationCommand::DeleteChannel(name("ehr")))),
     ]
 }
 
@@ -84,7 +90,7 @@ fn a_trial_prefers_the_channels_groups_then_own_groups_then_more_extensions() {
         let mut create = world.order(number, &slug, "vn", None);
         (create.regions, create.channel) = (Vec::new(), name(&slug));
         let order = TryPush { create, push: push_of(VERSIONS), without_baseline: false };
-        world.say(Command::Migration(Order::TryPush(Box::new(order)))).outcome.unwrap();
+        world.say(Command::Migration(MigrationCommand::TryPush(Box::new(order)))).outcome.unwrap();
         world.state.tenants[&tenant(number)].placement.group.to_string()
     };
     let mut world = TestCluster::with_regions(&["eu", "vn"]);
@@ -123,9 +129,9 @@ fn after_a_failed_rollout_new_tenants_get_the_version_only_once_most_tenants_hav
     assert_eq!(for_new_tenants(&world.state, &ehr), 6);
 
     for (serial, region, version) in [(71, "vn", 6), (72, "eu", 7)] {
-        let mut order = Start { id: RolloutId::from_random(serial), ..one_wave() };
-        order.selection.regions = vec![name(region)];
-        start(&mut world, order).outcome.unwrap();
+        let mut command = Start { id: RolloutId::from_random(serial), ..one_wave() };
+        command.selection.regions = vec![name(region)];
+        start(&mut world, command).outcome.unwrap();
         run_to_end(&mut world);
         assert_eq!(for_new_tenants(&world.state, &ehr), version, "after {region}");
     }

@@ -1,7 +1,7 @@
 //! Tests that a paused rollout says why.
 
 use reeve_domain::Command;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::rollout::{Action, Canary, Manage, Start};
 
 use super::fixture::*;
@@ -23,7 +23,7 @@ fn a_pause_names_the_failed_tenant_and_keeps_its_cause() {
         reason: "until Monday".into(),
         accept_data_loss: false,
     };
-    world.say(Command::Migration(Order::ManageRollout(pause))).outcome.unwrap();
+    world.say(Command::Migration(MigrationCommand::ManageRollout(pause))).outcome.unwrap();
     manage(&mut world, Action::Pause).outcome.unwrap();
     let why = latest(&world).why(&world.state);
     assert!(why.ends_with(": until Monday; before that, the canary failed"), "{why}");

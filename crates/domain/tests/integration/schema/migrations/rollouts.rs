@@ -24,12 +24,12 @@ fn rules_divide_the_tenants_into_waves() {
     ];
     for (canaries, rules, expected) in cases {
         let mut world = cluster();
-        let order = Start {
+        let command = Start {
             canary: Canary::Count(canaries),
             waves: rules.split(',').map(|rule| WaveRule::parse(rule).unwrap()).collect(),
             ..one_wave()
         };
-        start(&mut world, order).outcome.unwrap();
+        start(&mut world, command).outcome.unwrap();
         let rollout = latest(&world);
         let waves = rollout.waves.iter().zip(rollout.count(&world.state).waves);
         let waves: Vec<String> = waves.map(|(name, counts)| format!("{name}:{}", counts.waiting)).collect();
@@ -64,8 +64,8 @@ fn a_stale_plan_cannot_exceed_the_limit_per_instance() {
 #[test]
 fn a_wave_waits_for_the_soak_time_and_for_an_unreachable_agent() {
     let mut world = cluster();
-    let order = Start { canary: Canary::Tenants(vec![tenant(5)]), soak_ms: 60_000, ..one_wave() };
-    start(&mut world, order);
+    let command = Start { canary: Canary::Tenants(vec![tenant(5)]), soak_ms: 60_000, ..one_wave() };
+    start(&mut world, command);
     let waiting = decide(&world, &["vn-1"]);
     assert!(matches!(waiting, Decision::Wait(Reason::Unreachable { .. })), "{waiting:?}");
     assert_eq!(round(&mut world), [tenant(5)]);
@@ -84,8 +84,8 @@ fn a_wave_waits_for_the_soak_time_and_for_an_unreachable_agent() {
 #[test]
 fn a_rollout_pauses_as_soon_as_its_failures_exceed_the_budget() {
     let mut world = cluster();
-    let order = Start { per_instance: 1, max_failures: Budget::parse("20%").unwrap(), ..one_wave() };
-    start(&mut world, order);
+    let command = Start { per_instance: 1, max_failures: Budget::parse("20%").unwrap(), ..one_wave() };
+    start(&mut world, command);
     let started = round(&mut world);
     fail(&mut world, &started[0]);
     assert_eq!(latest(&world).status, Status::Running);
@@ -143,8 +143,8 @@ fn a_rollback_skips_tenants_that_had_the_version_before_the_rollout() {
 #[test]
 fn a_rollout_with_nothing_to_do_ends_at_once_and_opens_no_operation() {
     let mut world = cluster();
-    let order = Start { version: "f".into(), ..one_wave() };
-    start(&mut world, order).outcome.unwrap();
+    let command = Start { version: "f".into(), ..one_wave() };
+    start(&mut world, command).outcome.unwrap();
     assert_eq!(latest(&world).status, Status::Done);
     assert_eq!(world.state.open_operations().count(), 0);
     assert_eq!(versions::current(&world.state, &name("ehr")), 6);
@@ -162,13 +162,13 @@ fn a_rollout_that_cannot_work_is_refused_and_not_stored() {
         (Start { waves: unknown_region, ..one_wave() }, "us"),
         (Start { waves: vec![WaveRule::EachValue("plan".into())], ..one_wave() }, "the label plan"),
     ];
-    for (order, expected) in cases {
-        let refusal = start(&mut world, order).outcome.unwrap_err();
+    for (command, expected) in cases {
+        let refusal = start(&mut world, command).outcome.unwrap_err();
         assert!(refusal.to_string().contains(expected), "{refusal}");
     }
     announce(&mut world, "eu-1", &[]);
-    let order = Start { id: RolloutId::from_random(2), ..one_wave() };
-    let refusal = start(&mut world, order).outcome.unwrap_err();
+    let command = Start { id: RolloutId::from_random(2), ..one_wave() };
+    let refusal = start(&mut world, command).outcome.unwrap_err();
     assert!(matches!(refusal, Refusal::AgentTooOld { agent, .. } if agent == name("eu-1")));
     assert!(world.state.migrations.rollouts.is_empty());
 }

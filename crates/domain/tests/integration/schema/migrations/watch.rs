@@ -19,8 +19,8 @@ fn with_traffic(busy: &[u64]) -> Start {
 }
 
 /// Starts the rollout, and migrates its first wave.
-fn after_first_wave(mut world: TestCluster, order: Start) -> TestCluster {
-    start(&mut world, order).outcome.unwrap();
+fn after_first_wave(mut world: TestCluster, command: Start) -> TestCluster {
+    start(&mut world, command).outcome.unwrap();
     for started in round(&mut world) {
         succeed(&mut world, &started);
     }
@@ -85,8 +85,8 @@ fn only_a_wave_with_traffic_is_watched() {
 
 #[test]
 fn an_idle_canary_is_followed_by_one_busy_tenant() {
-    let order = Start { canary: Canary::Tenants(vec![tenant(1)]), ..with_traffic(&[5, 2]) };
-    let mut world = after_first_wave(cluster(), order);
+    let command = Start { canary: Canary::Tenants(vec![tenant(1)]), ..with_traffic(&[5, 2]) };
+    let mut world = after_first_wave(cluster(), command);
     assert_eq!(latest(&world).waves, ["canary", "busy canary", "rest"]);
     assert_eq!(round(&mut world), [tenant(5)]);
     succeed(&mut world, &tenant(5));
@@ -96,8 +96,8 @@ fn an_idle_canary_is_followed_by_one_busy_tenant() {
 
 #[test]
 fn a_canary_is_watched_even_if_no_wave_follows() {
-    let order = Start { canary: Canary::Count(6), per_instance: 6, ..with_traffic(&[5]) };
-    let mut world = after_first_wave(cluster(), order);
+    let command = Start { canary: Canary::Count(6), per_instance: 6, ..with_traffic(&[5]) };
+    let mut world = after_first_wave(cluster(), command);
     assert_eq!(versions(&world), [7; 6]);
     assert!(matches!(decide(&world, &AGENTS), Decision::Wait(Reason::Watch { .. })));
     advance(&mut world, Move::EndWave);

@@ -89,7 +89,7 @@ fn the_group_and_the_channel_must_fit() {
     for (change, why) in cases {
         let (mut world, mut order) = (cluster(), request(1, DATABASE));
         change(&mut world, &mut order);
-        assert_refused(send(&mut world, Order::Adopt(Box::new(order))), why);
+        assert_refused(send(&mut world, AdoptionCommand::Adopt(Box::new(order))), why);
         assert!(world.state.tenants.is_empty() && world.state.adoptions.is_empty());
     }
     let mut world = cluster();

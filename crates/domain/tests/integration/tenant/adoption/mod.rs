@@ -8,7 +8,7 @@ use reeve_domain::group::{Facts, admission};
 use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult};
 use reeve_domain::schema::Support;
 use reeve_domain::tenant::adoption::adopt::TakenOver;
-use reeve_domain::tenant::adoption::{self, Order};
+use reeve_domain::tenant::adoption::{self, AdoptionCommand};
 use reeve_domain::{Actor, Answer, Command, OperationId, Refusal, State, Tenant};
 
 use crate::backup::fixture::{add_store, announce, tenant};
@@ -56,19 +56,19 @@ fn request(number: u64, database: &str) -> adoption::adopt::Start {
     }
 }
 
-fn send(world: &mut TestCluster, order: Order) -> Result<OperationId, Refusal> {
-    match world.say(Command::Adoption(order)).outcome? {
+fn send(world: &mut TestCluster, command: AdoptionCommand) -> Result<OperationId, Refusal> {
+    match world.say(Command::Adoption(command)).outcome? {
         Answer::Operation { operation, .. } => Ok(operation),
         other => panic!("the answer is {other:?}"),
     }
 }
 
 fn adopt(world: &mut TestCluster, number: u64, database: &str) -> Result<OperationId, Refusal> {
-    send(world, Order::Adopt(Box::new(request(number, database))))
+    send(world, AdoptionCommand::Adopt(Box::new(request(number, database))))
 }
 
-fn seal_order(number: u64, operation: OperationId) -> Order {
-    Order::Seal(adoption::seal::Start {
+fn seal_order(number: u64, operation: OperationId) -> AdoptionCommand {
+    AdoptionCommand::Seal(adoption::seal::Start {
         tenant: tenant(number),
         operation,
         force: true,
@@ -76,8 +76,12 @@ fn seal_order(number: u64, operation: OperationId) -> Order {
     })
 }
 
-fn release_order(number: u64, operation: OperationId) -> Order {
-    Order::Release(adoption::release::Start { tenant: tenant(number), operation, turn: Default::default() })
+fn release_order(number: u64, operation: OperationId) -> AdoptionCommand {
+    AdoptionCommand::Release(adoption::release::Start {
+        tenant: tenant(number),
+        operation,
+        turn: Default::default(),
+    })
 }
 
 fn start_seal(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
@@ -129,7 +133,7 @@ fn take_over(world: &mut TestCluster, operation: &OperationId, taken: TakenOver)
 
 /// A sample of each command, and of the step's result.
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let order = adoption::adopt::Start { schema_version: Some(3), ..request(1, DATABASE) };
+    let command = adoption::adopt::Start { schema_version: Some(3), ..request(1, DATABASE) };
     let mut world = cluster();
     let operation = adopt(&mut world, 1, DATABASE).unwrap();
     let taken = TakenOver {
@@ -142,7 +146,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let report = world.report_of(&operation, Outcome::Done).unwrap();
     let report = Report { result: Some(StepResult::DatabaseTakenOver(taken)), ..report };
     vec![
-        ("Adoption.Adopt", Command::Adoption(Order::Adopt(Box::new(order)))),
+        ("Adoption.Adopt", Command::Adoption(AdoptionCommand::Adopt(Box::new(command)))),
         ("Adoption.Seal", Command::Adoption(seal_order(1, OperationId::from_random(2)))),
         ("Adoption.Release", Command::Adoption(release_order(1, OperationId::from_random(3)))),
         ("ReportStep.database_taken_over", Command::ReportStep(report)),
@@ -157,11 +161,11 @@ pub fn add_to_log(world: &mut TestCluster) {
     // The log has rotated the keys, so the secrets must be encrypted with the current key.
     let secret = world.state.cluster.audit_key.clone().unwrap();
     let adopt = |number: u64, database: &str| {
-        let mut order = adoption::adopt::Start { group: name("legacy"), ..request(number, database) };
-        let create = &mut order.create;
+        let mut command = adoption::adopt::Start { group: name("legacy"), ..request(number, database) };
+        let create = &mut command.create;
         (create.credential_a, create.credential_b) = (secret.clone(), secret.clone());
         create.audit_key = secret.clone();
-        Order::Adopt(Box::new(order))
+        AdoptionCommand::Adopt(Box::new(command))
     };
     let orders = [
         adopt(950, "postgres"),
@@ -170,8 +174,8 @@ pub fn add_to_log(world: &mut TestCluster) {
         seal_order(950, OperationId::from_random(952)),
         release_order(950, OperationId::from_random(953)),
     ];
-    for order in orders {
-        if let Ok(operation) = send(world, order) {
+    for command in orders {
+        if let Ok(operation) = send(world, command) {
             world.finish(&operation);
         }
     }

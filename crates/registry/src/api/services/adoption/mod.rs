@@ -4,7 +4,7 @@ mod inspect;
 
 use reeve_convert as convert;
 use reeve_domain::consequence::Kind;
-use reeve_domain::tenant::adoption::{self, Order};
+use reeve_domain::tenant::adoption::{self, AdoptionCommand};
 use reeve_domain::{Command, OperationId};
 use reeve_proto::v1;
 use tonic::Status;
@@ -31,13 +31,13 @@ pub(super) async fn adopt(
     let home = state.group(&group).map_err(|refusal| convert::refusal(&refusal))?.region.clone();
     wanted.regions.retain(|region| *region != home);
     wanted.regions.insert(0, home);
-    let order = adoption::adopt::Start {
+    let command = adoption::adopt::Start {
         create: generate::tenant(&ctx.node.authority, wanted)?,
         group,
         database: wire.database.clone(),
         schema_version: wire.schema_version,
     };
-    let intent = Intent::new(Command::Adoption(Order::Adopt(Box::new(order)))).once(key);
+    let intent = Intent::new(Command::Adoption(AdoptionCommand::Adopt(Box::new(command)))).once(key);
     let answered = ctx
         .propose_or_dry_run(call, permit, intent, wire.validate_only)
         .await
@@ -65,8 +65,9 @@ pub(super) async fn seal(
         false => inspect::sealing_consequence(ctx, call, &tenant, wire.validate_only).await?,
     };
     let operation = OperationId::from_random(rand::random());
-    let order = adoption::seal::Start { tenant, operation, force, turn };
-    let intent = Intent::new(Command::Adoption(Order::Seal(order))).once(key).with_consequences(found);
+    let command = adoption::seal::Start { tenant, operation, force, turn };
+    let intent =
+        Intent::new(Command::Adoption(AdoptionCommand::Seal(command))).once(key).with_consequences(found);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let (operation, _) = operation_of(&answered)?;
     Ok(v1::SealTenantResponse { operation: handler.shown_operation(&answered.state, &operation).await? })
@@ -81,9 +82,9 @@ pub(super) async fn release(
     let key = ctx.key(call, wire)?;
     let turn = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
-    let order =
+    let command =
         adoption::release::Start { tenant, operation: OperationId::from_random(rand::random()), turn };
-    let intent = Intent::new(Command::Adoption(Order::Release(order))).once(key);
+    let intent = Intent::new(Command::Adoption(AdoptionCommand::Release(command))).once(key);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let (operation, _) = operation_of(&answered)?;
     Ok(v1::ReleaseTenantResponse { operation: handler.shown_operation(&answered.state, &operation).await? })

@@ -366,8 +366,8 @@ impl Session {
         }
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let order = ReportMember { agent: self.agent.clone(), facts };
-        match self.ctx.propose(&call, permit, Intent::new(Command::ReportMember(order))).await {
+        let command = ReportMember { agent: self.agent.clone(), facts };
+        match self.ctx.propose(&call, permit, Intent::new(Command::ReportMember(command))).await {
             // Without a leader, keep the session open: the next heartbeat carries the same facts.
             Err(status) if status.code() == Code::Unavailable => Ok(()),
             proposed => proposed.map(drop),
@@ -406,10 +406,10 @@ impl Session {
         let scope = convert::scope_from_wire(wire.scope)?;
         let state = self.ctx.state();
         let mut refused = String::new();
-        if let Some(order) = isolation::delta(&state, &self.agent, found, &scope) {
+        if let Some(command) = isolation::delta(&state, &self.agent, found, &scope) {
             let call = self.call_now();
             let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-            let intent = Intent::new(Command::ReportFindings(order));
+            let intent = Intent::new(Command::ReportFindings(command));
             match self.ctx.propose(&call, permit, intent).await {
                 Err(status) if status.code() == Code::Unavailable => return Ok(()),
                 // Acknowledge the rejected findings, because resending them would fail in the same way.
@@ -450,13 +450,13 @@ impl Session {
             });
         }
         self.ctx.node.database_stats.report(measured).await;
-        let Some(order) = readiness::delta(&state, &self.agent, held, tried) else {
+        let Some(command) = readiness::delta(&state, &self.agent, held, tried) else {
             return Ok(());
         };
-        tracing::info!(agent = %self.agent, changes = order.summary(), "tenant readiness changed");
+        tracing::info!(agent = %self.agent, changes = command.summary(), "tenant readiness changed");
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::ReportReadiness(order));
+        let intent = Intent::new(Command::ReportReadiness(command));
         match self.ctx.propose(&call, permit, intent).await {
             Err(status) if status.code() == Code::Unavailable || is_final(&status) => {
                 tracing::debug!(agent = %self.agent, %status, "a readiness report was not committed; the agent will resend it");

@@ -38,12 +38,12 @@ pub(super) async fn request(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     key: Key,
-    order: bases::Request,
+    command: bases::Request,
     validate_only: bool,
 ) -> Result<Option<v1::WalArchive>, Status> {
-    let group = order.group.clone();
+    let group = command.group.clone();
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let intent = super::intent(Command::RequestBaseJob(order), key);
+    let intent = super::intent(Command::RequestBaseJob(command), key);
     let state = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?.state;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let newest = wal_archive::of(&state, &group).last();

@@ -37,7 +37,7 @@ pub(super) async fn drain(
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let options = convert::online::options_from_wire(wire.options.as_ref())?;
     policy::decide(&state, &call.caller, call.action(), None)?;
-    let order = Start {
+    let command = Start {
         options: Some(options),
         measured_bytes: moves::sizes(ctx, &state, &group).await,
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
@@ -45,7 +45,7 @@ pub(super) async fn drain(
         plan: Plan::Drain { to },
         tenants: Vec::new(),
     };
-    let intent = moving(&state, call, key, order, wire.validate_only);
+    let intent = moving(&state, call, key, command, wire.validate_only);
     let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::DrainGroupResponse { evacuation })
 }
@@ -63,7 +63,7 @@ pub(super) async fn recover(
     policy::decide(&state, &call.caller, call.action(), None)?;
     parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
     let tenants = find_tenants(&state, &wire.tenants)?;
-    let order = Start {
+    let command = Start {
         accept_differences: ctx.load_accepts(call, wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Recover(recovery),
@@ -71,8 +71,8 @@ pub(super) async fn recover(
         measured_bytes: BTreeMap::new(),
         tenants,
     };
-    let found = consequences::of_evacuation(&state, &order);
-    let intent = intent(Command::Evacuate(order), key).with_consequences(found);
+    let found = consequences::of_evacuation(&state, &command);
+    let intent = intent(Command::Evacuate(command), key).with_consequences(found);
     let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::RecoverGroupResponse { evacuation })
 }
@@ -99,7 +99,7 @@ pub(super) async fn upgrade(
         let field = if wire.accept_row_differences { "accept_row_differences" } else { "accept_differences" };
         return Err(BadField::new(field, why).into());
     }
-    let order = Start {
+    let command = Start {
         accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan,
@@ -107,25 +107,25 @@ pub(super) async fn upgrade(
         options: Some(options),
         measured_bytes: moves::sizes(ctx, &state, &group).await,
     };
-    let intent = moving(&state, call, key, order, wire.validate_only);
+    let intent = moving(&state, call, key, command, wire.validate_only);
     let evacuation = propose(ctx, call, &group, intent, wire.validate_only).await?;
     Ok(v1::UpgradeGroupResponse { evacuation })
 }
 
 /// The intent of a drain or an upgrade, with the consequences of its moves.
-fn moving(state: &State, call: &AdmittedCall, key: Key, mut order: Start, validate_only: bool) -> Intent {
-    order.options = moves::accepted(state, call, order.options);
-    let mut found = consequences::of_evacuation(state, &order);
-    if !matches!(&order.plan, Plan::Upgrade(upgrade) if upgrade.trial_only) {
+fn moving(state: &State, call: &AdmittedCall, key: Key, mut command: Start, validate_only: bool) -> Intent {
+    command.options = moves::accepted(state, call, command.options);
+    let mut found = consequences::of_evacuation(state, &command);
+    if !matches!(&command.plan, Plan::Upgrade(upgrade) if upgrade.trial_only) {
         let mut moved: Vec<TenantId> =
-            state.placed.get(&order.group).into_iter().flatten().cloned().collect();
-        moved.retain(|id| order.tenants.is_empty() || order.tenants.contains(id));
+            state.placed.get(&command.group).into_iter().flatten().cloned().collect();
+        moved.retain(|id| command.tenants.is_empty() || command.tenants.contains(id));
         found.extend(undoable::lost_by_moving(state, &moved));
     }
     if validate_only {
-        order.options = moves::for_dry_run(state, &found, order.options);
+        command.options = moves::for_dry_run(state, &found, command.options);
     }
-    intent(Command::Evacuate(order), key).with_consequences(found)
+    intent(Command::Evacuate(command), key).with_consequences(found)
 }
 
 fn check_names(tenants: &[String]) -> Result<(), Status> {

@@ -60,14 +60,14 @@ impl BackupService for BackupHandler {
     ) -> Result<Response<v1::AddStoreResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = new_store::parse(&self.ctx.node.authority, &wire)?;
-        let (name, permit) = (order.name.clone(), self.fleet_permit(&call)?);
+        let command = new_store::parse(&self.ctx.node.authority, &wire)?;
+        let (name, permit) = (command.name.clone(), self.fleet_permit(&call)?);
         let intent = match wire.check_only {
-            true => intent(Command::CheckStore(order), key),
+            true => intent(Command::CheckStore(command), key),
             false => {
                 let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-                let lost = shortened::by_window(&before, &order, controllers::now(&before));
-                intent(Command::AddStore(order), key).with_consequences(lost)
+                let lost = shortened::by_window(&before, &command, controllers::now(&before));
+                intent(Command::AddStore(command), key).with_consequences(lost)
             }
         };
         let ProposalOutcome { state, .. } =
@@ -121,11 +121,11 @@ impl BackupService for BackupHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let holds_registry_backups =
             node.automatic_backups.stores(&state).iter().any(|store| store.name == name);
-        let mut order = store::Remove { name, force: wire.force, holds_registry_backups };
-        let in_use = store::in_use::consequence(&state, &order);
+        let mut command = store::Remove { name, force: wire.force, holds_registry_backups };
+        let in_use = store::in_use::consequence(&state, &command);
         // A command with a consequence is proposed only if the caller has accepted it.
-        order.force |= in_use.is_some();
-        let intent = intent(Command::RemoveStore(order), key).with_consequences(in_use);
+        command.force |= in_use.is_some();
+        let intent = intent(Command::RemoveStore(command), key).with_consequences(in_use);
         self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))
     }
@@ -136,18 +136,18 @@ impl BackupService for BackupHandler {
     ) -> Result<Response<v1::UpdatePolicyResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let mut order = convert::backup::policy_update_from_wire(&wire)?;
+        let mut command = convert::backup::policy_update_from_wire(&wire)?;
         if !wire.tenant.is_empty() {
-            order.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
+            command.tenant = Some(self.known_tenant(&call, &wire.tenant).await?);
         }
-        let tenant = order.tenant.clone();
+        let tenant = command.tenant.clone();
         let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let permit = policy::decide(&before, &call.caller, call.action(), tenant.as_ref())?;
         let lost = {
             let grant = policy::authorize_role(&before, &call.caller, call.action())?;
-            shortened::by_policy(&before, &order, &|id| grant.sees_id(id), controllers::now(&before))
+            shortened::by_policy(&before, &command, &|id| grant.sees_id(id), controllers::now(&before))
         };
-        let intent = intent(Command::UpdatePolicy(order), key).with_consequences(lost);
+        let intent = intent(Command::UpdatePolicy(command), key).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let policy = match &tenant {
@@ -166,16 +166,16 @@ impl BackupService for BackupHandler {
         let reason = parse::reason(wire.reason)?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let order = backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold };
+        let command = backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold };
         let mut lost = Vec::new();
-        if !order.hold {
+        if !command.hold {
             let founded = history::founded(&self.ctx).await;
             let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
             let now = controllers::now(&before);
-            lost.extend(shortened::by_hold(&before, &order, now));
+            lost.extend(shortened::by_hold(&before, &command, now));
             lost.extend(audit::retention::unheld(&before, &tenant, founded, now));
         }
-        let intent = intent(Command::SetHold(order), key).because(reason).with_consequences(lost);
+        let intent = intent(Command::SetHold(command), key).because(reason).with_consequences(lost);
         let ProposalOutcome { state, .. } =
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SetLegalHoldResponse {
@@ -503,8 +503,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = switch::Request { tenant, force: wire.force, compare_only: wire.compare_only };
-        let intent = intent(relocation::Command::Switch(order), key);
+        let command = switch::Request { tenant, force: wire.force, compare_only: wire.compare_only };
+        let intent = intent(relocation::Command::Switch(command), key);
         let operation = self.start_intent(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SwitchTenantResponse { operation }))
     }
@@ -519,7 +519,7 @@ impl BackupService for BackupHandler {
         let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let found = if wire.compare_only { Vec::new() } else { consequences::of_move_back(&state, &tenant) };
-        let order = move_back::Start {
+        let command = move_back::Start {
             tenant,
             operation: new_operation(),
             drop_slots: slots::is_accepted(&self.ctx, &call),
@@ -532,8 +532,8 @@ impl BackupService for BackupHandler {
             ),
             refuses_reused_ids: self.refuses_reused_ids(&call),
         };
-        let older = older_schema::of_move_back(&state, &order);
-        let intent = intent(relocation::Command::MoveBack(order), key)
+        let older = older_schema::of_move_back(&state, &command);
+        let intent = intent(relocation::Command::MoveBack(command), key)
             .with_consequences(older)
             .with_consequences(found);
         let intent = slots::add_loss(&self.ctx, &call, &permit, intent, wire.validate_only).await;

@@ -103,7 +103,7 @@ fn check_order(
 fn copy_order(
     authority: &Authority,
     state: &State,
-    order: &store::copy::Order<'_>,
+    order: &store::copy::CopyOrder<'_>,
     now: Stamp,
 ) -> Result<v1::StoreCopyOrder, Status> {
     let archives = order.archives.iter().map(|archive| repository(authority, state, &archive.at));

@@ -4,7 +4,7 @@ use reeve_convert as convert;
 use reeve_convert::BadField;
 use reeve_domain::Command;
 use reeve_domain::stream::cdc::command::{self, Action, Manage};
-use reeve_domain::stream::cdc::{self, Order, Sink, Source, Spec};
+use reeve_domain::stream::cdc::{self, CdcCommand, Sink, Source, Spec};
 use reeve_proto::{Rpc, v1};
 use tonic::Status;
 
@@ -62,7 +62,7 @@ pub(crate) async fn create(
         credentials,
         former_secret_until: None,
     };
-    let intent = Intent::new(Command::Cdc(Order::Create(Box::new(spec)))).once(key);
+    let intent = Intent::new(Command::Cdc(CdcCommand::Create(Box::new(spec)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
     let created = state.cdc.definitions.get(&id).filter(|_| !wire.validate_only);
@@ -106,8 +106,8 @@ pub(crate) async fn manage(
     }
     let tenant = state.cdc.tenant_of(&id).cloned();
     let permit = grant.permit(&state, tenant.as_ref())?;
-    let order = Order::Manage(Manage { stream: id.clone(), tenant, action });
-    let intent = Intent::new(Command::Cdc(order)).once(key);
+    let command = CdcCommand::Manage(Manage { stream: id.clone(), tenant, action });
+    let intent = Intent::new(Command::Cdc(command)).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
     Ok(v1::PauseStreamResponse { stream: read::one(ctx, &state, &id) })

@@ -5,7 +5,7 @@ use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
 use reeve_domain::stream::cdc::report::{self, Observations, Observed};
 use reeve_domain::stream::cdc::status::Phase;
-use reeve_domain::stream::cdc::{Order, Position, last_event};
+use reeve_domain::stream::cdc::{CdcCommand, Position, last_event};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Epoch, Refusal, State};
 use reeve_proto::error::{self, Reason};
@@ -54,7 +54,7 @@ pub(crate) async fn sync(
         all.retain(|id, _| state.cdc.streams.contains_key(id));
     }
     if let Some(news) = news {
-        let intent = Intent::new(Command::Cdc(Order::Report(news)));
+        let intent = Intent::new(Command::Cdc(CdcCommand::Report(news)));
         state = ctx.propose(call, permit, intent).await?.state;
     }
 

@@ -8,7 +8,7 @@ use reeve_convert as convert;
 use reeve_convert::{BadField, time};
 use reeve_domain::ids::StreamId;
 use reeve_domain::stream::cdc::edit::{self, Edit};
-use reeve_domain::stream::cdc::{self, Order, Sink, Spec, command};
+use reeve_domain::stream::cdc::{self, CdcCommand, Sink, Spec, command};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, State};
 use reeve_proto::v1;
@@ -68,7 +68,7 @@ pub(crate) async fn update(
     }
     let order =
         Edit { spec: request.spec(&ctx.node.authority, &state, &known.spec)?, base: known.edits.changed };
-    let intent = Intent::new(Command::Cdc(Order::Edit(Box::new(order)))).once(key);
+    let intent = Intent::new(Command::Cdc(CdcCommand::Edit(Box::new(order)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let outcome = outcome.await?;
     request.response(ctx, &outcome.state, &id, outcome.revision)

@@ -41,7 +41,7 @@ pub(crate) async fn rotate(
     let known = state.tenants.get(&tenant).ok_or_else(|| status::no_tenant(tenant.as_str()))?;
     let consequence = readers::rotation_consequence(&state, known, wire.leaked);
     let next = ctx.node.authority.next_credential(&tenant, &known.credential);
-    let order = Rotate {
+    let command = Rotate {
         next: next.map_err(|error| status::internal("encrypting a credential", &error))?,
         tenant,
         operation: OperationId::from_random(rand::random()),
@@ -50,7 +50,7 @@ pub(crate) async fn rotate(
         grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX),
         turn: scheduling,
     };
-    let intent = Intent::new(Command::RotateCredential(order)).once(key).with_consequences(consequence);
+    let intent = Intent::new(Command::RotateCredential(command)).once(key).with_consequences(consequence);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));

@@ -71,8 +71,8 @@ impl DatabaseService for DatabaseHandler {
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Scan { tenant, operation: OperationId::from_random(rand::random()), turn: scheduling };
-        let intent = Intent::new(Command::ScanTenant(order)).once(key);
+        let command = Scan { tenant, operation: OperationId::from_random(rand::random()), turn: scheduling };
+        let intent = Intent::new(Command::ScanTenant(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));

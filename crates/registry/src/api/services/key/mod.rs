@@ -12,7 +12,7 @@ use reeve_convert as convert;
 use reeve_convert::key::{provider_subject, recovery_subject};
 use reeve_convert::{BadField, time};
 use reeve_domain::backup::wal_archive;
-use reeve_domain::cluster::keys::{self, Auth, Kind, Order, Provider, ProviderKind, Purpose, needs};
+use reeve_domain::cluster::keys::{self, Auth, KeysCommand, Kind, Provider, ProviderKind, Purpose, needs};
 use reeve_domain::consequence::Consequence;
 use reeve_domain::machine::request::Key;
 use reeve_domain::{Command, Refusal, State};
@@ -169,7 +169,7 @@ impl KeyService for KeyHandler {
                 .ok_or_else(|| error::field("rotate_every", "must be between one minute and ten years"))?,
         };
         let every_ms = seconds * 1_000;
-        self.propose(&call, common, Order::SetSchedule { every_ms }).await?;
+        self.propose(&call, common, KeysCommand::SetSchedule { every_ms }).await?;
         Ok(Response::new(v1::SetKeyScheduleResponse {}))
     }
 
@@ -179,7 +179,7 @@ impl KeyService for KeyHandler {
     ) -> Result<Response<v1::CancelKeyChangeResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
-        self.propose(&call, common, Order::Cancel).await?;
+        self.propose(&call, common, KeysCommand::Cancel).await?;
         Ok(Response::new(v1::CancelKeyChangeResponse {}))
     }
 
@@ -241,15 +241,20 @@ impl KeyHandler {
             ))),
             error => status::internal("making a key ring", &error),
         })?);
-        let state = self.propose(call, common, Order::Stage { purpose, ring }).await?;
+        let state = self.propose(call, common, KeysCommand::Stage { purpose, ring }).await?;
         // If this call is a retry, it staged no new ring, so there may be no ring with the number `generation`. In
         // that case, return the State's latest generation.
         Ok(generation.min(state.keys.generation))
     }
 
-    async fn propose(&self, call: &AdmittedCall, common: Common, order: Order) -> Result<StateView, Status> {
+    async fn propose(
+        &self,
+        call: &AdmittedCall,
+        common: Common,
+        command: KeysCommand,
+    ) -> Result<StateView, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::Keys(order)).once(common.key).because(common.reason);
+        let intent = Intent::new(Command::Keys(command)).once(common.key).because(common.reason);
         let intent = intent.with_consequences(common.consequence);
         let outcome = self.ctx.propose_or_dry_run(call, permit, intent, common.validate_only);
         Ok(outcome.await?.state)

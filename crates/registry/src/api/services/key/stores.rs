@@ -2,7 +2,7 @@
 //! to re-encrypt the tenants' backup keys that the store holds.
 
 use reeve_domain::backup::{Store, wal_archive};
-use reeve_domain::cluster::keys::{self, Order, Ring};
+use reeve_domain::cluster::keys::{self, KeysCommand, Ring};
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::{Command, State, TenantId};
 use reeve_keys::tenant_key;
@@ -31,7 +31,7 @@ pub(super) async fn sync(
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let agent = call.caller.agent().ok_or_else(denied)?;
     if let Some(store) = reported.filter(|_| state.keys.ring.is_some()) {
-        let order = Order::ReportStore {
+        let order = KeysCommand::ReportStore {
             agent: agent.clone(),
             store,
             generation: wire.generation,

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use reeve_domain::State;
 use reeve_domain::consequence::{Consequence, Kind};
 use reeve_domain::machine::request::Key;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::data_loss::{self, Pending, Plan};
 use reeve_domain::schema::{Channel, Migration, code_migrations};
 use reeve_domain::values::Name;
@@ -49,11 +49,11 @@ pub(super) struct Found {
 }
 
 impl Found {
-    pub(super) fn intent(self, mut order: Order, key: Key) -> Intent {
+    pub(super) fn intent(self, mut command: MigrationCommand, key: Key) -> Intent {
         if self.records_acceptance {
-            order.accept_data_loss();
+            command.accept_data_loss();
         }
-        super::intent(order, key).with_consequences(self.consequences)
+        super::intent(command, key).with_consequences(self.consequences)
     }
 }
 
@@ -62,13 +62,13 @@ impl Found {
 pub(super) async fn find(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    order: &Order,
+    command: &MigrationCommand,
     validate_only: bool,
 ) -> Result<Option<Found>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
-    let stopped = validate_only.then(|| data_loss::of_stopped(&state, order)).flatten();
-    let planned = order.clone();
+    let stopped = validate_only.then(|| data_loss::of_stopped(&state, command)).flatten();
+    let planned = command.clone();
     // Planning may read every tenant, and parses files.
     let risk = tokio::task::spawn_blocking(move || risk(&state, &planned)).await;
     let found = match risk.map_err(|error| status::internal("reading the migration files", &error))? {
@@ -88,8 +88,8 @@ pub(super) async fn find(
     Ok(Some(Found { consequences, records_acceptance: is_enforced && is_accepted }))
 }
 
-fn risk(state: &State, order: &Order) -> Risk {
-    let Some(mut plan) = Plan::of(state, order) else {
+fn risk(state: &State, command: &MigrationCommand) -> Risk {
+    let Some(mut plan) = Plan::of(state, command) else {
         return Risk::Nothing;
     };
     let Some(channel) = plan.state.schemas.get(&plan.channel).cloned() else {

@@ -5,7 +5,7 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;
 use reeve_domain::schema::File;
 use reeve_domain::schema::migration::build_template::{Build, Template};
-use reeve_domain::schema::migration::{Order, rollout};
+use reeve_domain::schema::migration::{MigrationCommand, rollout};
 use reeve_domain::tenant::Create;
 use reeve_proto::v1;
 use tonic::Status;
@@ -48,8 +48,8 @@ pub(super) async fn build_template(
         ..scratch::tenant(ctx, "template-", channel)?
     };
     let template = Template { version: wire.version, extensions: wire.extensions };
-    let order = Order::BuildTemplate(Box::new(Build { create, template }));
-    let answered = ctx.propose_or_dry_run(call, permit, intent(order, key), wire.validate_only).await?;
+    let command = MigrationCommand::BuildTemplate(Box::new(Build { create, template }));
+    let answered = ctx.propose_or_dry_run(call, permit, intent(command, key), wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));
     };
@@ -95,13 +95,13 @@ pub(super) async fn start(
     };
     let has_soak = start.soak.is_some();
     let start = rollouts::parse_start(ctx, call, &start).await?;
-    let order = Order::ExecRollout(Box::new(rollout::Exec {
+    let command = MigrationCommand::ExecRollout(Box::new(rollout::Exec {
         start,
         template: template.or(placeholder),
         jobs,
         skip_failed: wire.skip_failed,
     }));
-    rollouts::propose(ctx, call, order, has_soak, key, wire.validate_only).await
+    rollouts::propose(ctx, call, command, has_soak, key, wire.validate_only).await
 }
 
 /// Checks that the name of a version or extension needs no quoting in a shell. These names appear in the commands that

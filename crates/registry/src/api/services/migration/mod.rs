@@ -9,7 +9,7 @@ mod watch;
 use reeve_convert::{self as convert, BadField, migration};
 use reeve_domain::machine::request::Key;
 use reeve_domain::schema::migration::migrate::{self, Migrate};
-use reeve_domain::schema::migration::{Order, change_channel, drift};
+use reeve_domain::schema::migration::{MigrationCommand, change_channel, drift};
 use reeve_domain::{Answer, Command, OperationId};
 use reeve_proto::v1;
 use reeve_proto::v1::migration_service_server::MigrationService;
@@ -37,7 +37,7 @@ impl MigrationService for MigrationHandler {
         let repair = migration::repair_from_wire(wire.half_applied_action)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Order::Migrate(migrate::Request {
+        let command = MigrationCommand::Migrate(migrate::Request {
             tenant,
             operation: OperationId::from_random(rand::random()),
             version,
@@ -46,10 +46,10 @@ impl MigrationService for MigrationHandler {
             turn: scheduling,
             accept_data_loss: false,
         });
-        let Some(found) = consequences::find(&self.ctx, &call, &order, wire.validate_only).await? else {
+        let Some(found) = consequences::find(&self.ctx, &call, &command, wire.validate_only).await? else {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         };
-        let intent = found.intent(order, key);
+        let intent = found.intent(command, key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
@@ -78,9 +78,10 @@ impl MigrationService for MigrationHandler {
             return Err(BadField::new("version", "must be empty when the pin is removed").into());
         }
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Order::Pin(migrate::Pin { tenant: tenant.clone(), version, unpin: wire.unpin });
+        let command =
+            MigrationCommand::Pin(migrate::Pin { tenant: tenant.clone(), version, unpin: wire.unpin });
         let answered =
-            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
+            self.ctx.propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only).await?;
         let state = &answered.state;
         Ok(Response::new(v1::PinTenantResponse {
             tenant: state.tenants.get(&tenant).map(|tenant| convert::tenant(state, tenant)),
@@ -95,13 +96,13 @@ impl MigrationService for MigrationHandler {
         let key = self.ctx.key(&call, &wire)?;
         let channel = parse::name("channel", &wire.channel)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Order::ChangeChannel(change_channel::Request {
+        let command = MigrationCommand::ChangeChannel(change_channel::Request {
             tenant,
             operation: OperationId::from_random(rand::random()),
             channel,
         });
         let answered =
-            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
+            self.ctx.propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
@@ -140,7 +141,7 @@ impl MigrationService for MigrationHandler {
             }
             (drift::Request::Tenant(id), permit)
         };
-        let intent = intent(Order::RequestDriftChecks(request), key);
+        let intent = intent(MigrationCommand::RequestDriftChecks(request), key);
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::CheckDriftResponse {}))
     }
@@ -203,6 +204,6 @@ impl MigrationService for MigrationHandler {
     }
 }
 
-fn intent(order: Order, key: Key) -> Intent {
-    Intent::new(Command::Migration(order)).once(key)
+fn intent(command: MigrationCommand, key: Key) -> Intent {
+    Intent::new(Command::Migration(command)).once(key)
 }

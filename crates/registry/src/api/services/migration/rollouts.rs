@@ -10,7 +10,7 @@ use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::request::Key;
 use reeve_domain::schema;
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use reeve_domain::schema::migration::migrate::half_applied_advice;
 use reeve_domain::schema::migration::plan::Decision;
 use reeve_domain::schema::migration::rollout::{self, Action, Budget, Canary, Rollout, Selection, Stage};
@@ -45,9 +45,9 @@ pub(super) async fn start(
     wire: v1::StartRolloutRequest,
 ) -> Result<Option<v1::Rollout>, Status> {
     let key = ctx.key(call, &wire)?;
-    let order = parse_start(ctx, call, &wire).await?;
-    let order = Order::StartRollout(Box::new(order));
-    propose(ctx, call, order, wire.soak.is_some(), key, wire.validate_only).await
+    let command = parse_start(ctx, call, &wire).await?;
+    let command = MigrationCommand::StartRollout(Box::new(command));
+    propose(ctx, call, command, wire.soak.is_some(), key, wire.validate_only).await
 }
 
 pub(super) async fn parse_start(
@@ -140,32 +140,32 @@ pub(super) async fn manage(
     };
     let keeps_reason = action == Action::Pause && ctx.state().cluster.version >= RELEASE_0_5;
     let reason = if keeps_reason { call.reason.clone() } else { String::new() };
-    let order = Order::ManageRollout(rollout::Manage {
+    let command = MigrationCommand::ManageRollout(rollout::Manage {
         rollout: wire.rollout,
         action,
         reason,
         accept_data_loss: false,
     });
-    propose(ctx, call, order, false, key, wire.validate_only).await
+    propose(ctx, call, command, false, key, wire.validate_only).await
 }
 
 /// Returns `None` if the call must be forwarded to the leader.
 pub(super) async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    order: Order,
+    command: MigrationCommand,
     has_soak: bool,
     key: Key,
     validate_only: bool,
 ) -> Result<Option<v1::Rollout>, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     // Both may wait for agents. One after the other, they would not fit into the timeout of a forwarded call.
-    let watched = watch::add(ctx, call, order.clone(), has_soak);
-    let found = consequences::find(ctx, call, &order, validate_only);
-    let (Some(order), Some(found)) = try_join(watched, found).await? else {
+    let watched = watch::add(ctx, call, command.clone(), has_soak);
+    let found = consequences::find(ctx, call, &command, validate_only);
+    let (Some(command), Some(found)) = try_join(watched, found).await? else {
         return Ok(None);
     };
-    let intent = found.intent(order, key);
+    let intent = found.intent(command, key);
     let answered = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
     let Answer::Rollout(id) = &answered.answer else {
         return Err(status::odd_answer("a rollout"));

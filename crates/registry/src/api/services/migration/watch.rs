@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::schema::migration::Order;
+use reeve_domain::schema::migration::MigrationCommand;
 use tonic::Status;
 
 use super::rollouts::WATCH_MAX;
@@ -21,28 +21,28 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 pub(super) async fn add(
     ctx: &HandlerContext,
     call: &AdmittedCall,
-    mut order: Order,
+    mut command: MigrationCommand,
     has_soak: bool,
-) -> Result<Option<Order>, Status> {
-    let start = match &mut order {
-        Order::StartRollout(start) => &mut **start,
-        Order::ExecRollout(exec) => &mut exec.start,
-        _ => return Ok(Some(order)),
+) -> Result<Option<MigrationCommand>, Status> {
+    let start = match &mut command {
+        MigrationCommand::StartRollout(start) => &mut **start,
+        MigrationCommand::ExecRollout(exec) => &mut exec.start,
+        _ => return Ok(Some(command)),
     };
     let watch_ms = match start.soak_ms {
-        0 if has_soak => return Ok(Some(order)),
+        0 if has_soak => return Ok(Some(command)),
         0 => WATCH_DEFAULT_MS,
         soak_ms => soak_ms.min(WATCH_MAX.as_millis() as u64),
     };
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let tenants = start.watchable(&state);
     if tenants.is_empty() {
-        return Ok(Some(order));
+        return Ok(Some(command));
     }
     if !ctx.node.consensus.is_leader() {
         return Ok(None);
     }
     start.watch =
         controllers::plan_watch(&ctx.node, &state, &tenants, watch_ms, call.deadline - MARGIN).await;
-    Ok(Some(order))
+    Ok(Some(command))
 }

@@ -104,8 +104,8 @@ pub(super) async fn acknowledge(
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     lookup::tenant_by_id(&state, &grant, &id)?;
     let permit = grant.permit(&state, Some(&id))?;
-    let order = Acknowledge { tenant: id, version: wire.version, instance };
-    let intent = Intent::new(Command::AcknowledgeCredential(order));
+    let command = Acknowledge { tenant: id, version: wire.version, instance };
+    let intent = Intent::new(Command::AcknowledgeCredential(command));
     ctx.propose(call, permit, intent).await.map(drop)
 }
 

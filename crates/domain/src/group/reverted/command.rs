@@ -19,7 +19,7 @@ use crate::values::Name;
 /// A command about a group's WAL position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum RevertedCommand {
     /// Replaces the group's mark, which is the WAL position that its primary is known to have reached.
     Mark { group: Name, mark: Option<Mark> },
     /// The group's primary went back in time.
@@ -39,10 +39,10 @@ pub enum Requested {
     FromHere,
 }
 
-impl Order {
+impl RevertedCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         match self {
-            Order::Mark { group, mark } => {
+            RevertedCommand::Mark { group, mark } => {
                 state.group(&group)?;
                 if record(state, &group).mark == mark {
                     return Ok(Change::none());
@@ -50,7 +50,7 @@ impl Order {
                 edit(state, &group, |record| record.mark = mark);
                 Ok(Change::of(AuditResource::WalPosition(group)))
             }
-            Order::Detected { group, member, finding } => {
+            RevertedCommand::Detected { group, member, finding } => {
                 if state.group(&group)?.primary != member || super::finding(state, &group) == Some(&finding) {
                     return Ok(Change::none());
                 }
@@ -59,7 +59,7 @@ impl Order {
                 primary_opening::await_group(state, &group);
                 Ok(touch(state, &group))
             }
-            Order::End { group, mark } => {
+            RevertedCommand::End { group, mark } => {
                 if !state.is_reverted(&group) || !state.has_primary(&group) {
                     return Ok(Change::none());
                 }
@@ -69,7 +69,7 @@ impl Order {
                 operation::follow_primary(state, at, &group);
                 Ok(touch(state, &group))
             }
-            Order::Resume { group, requested, .. } => resume(state, at, &group, requested),
+            RevertedCommand::Resume { group, requested, .. } => resume(state, at, &group, requested),
         }
     }
 
@@ -78,16 +78,16 @@ impl Order {
         use crate::access::role::Action::ChangeGroup;
         let position = |mark: &Option<Mark>| mark.as_ref().map(|mark| mark.position.to_string()).unwrap_or_default();
         match self {
-            Order::Mark { mark, .. } =>
+            RevertedCommand::Mark { mark, .. } =>
                 Description::new(RELEASE_0_4, "group.wal_position", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
-            Order::Detected { member, finding, .. } =>
+            RevertedCommand::Detected { member, finding, .. } =>
                 Description::new(RELEASE_0_4, "group.reverted", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{member}: {finding}")),
-            Order::End { mark, .. } =>
+            RevertedCommand::End { mark, .. } =>
                 Description::new(RELEASE_0_4, "group.reopen", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
-            Order::Resume { group, requested, reason } =>
+            RevertedCommand::Resume { group, requested, reason } =>
                 Description::new(RELEASE_0_4, "group.resume_reverted", on_fleet(ChangeGroup), Effect::Group(group))
                     .implies(&["group.accept_data_loss"])
                     .detail(move || {

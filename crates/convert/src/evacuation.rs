@@ -38,7 +38,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
     // that step apply to every tenant on the server.
     let shared = from.tenants.iter().flat_map(steps_of);
     let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
-    let may_have_moved = unknown_databases::are_sought(state)
+    let may_have_moved = unknown_databases::is_search_needed(state)
         && from.survey.is_none()
         && matches!(&from.plan, Plan::Recover(recovery) if recovery.method != Method::Backup);
     let warnings = |entry: &Entry| match (&entry.progress, entry.method) {

@@ -1,7 +1,7 @@
 //! Converts the facts that an agent reports about an external server.
 
 use reeve_domain::group::external::ExternalServer;
-use reeve_domain::tenant::profile::meaning::COMPARED;
+use reeve_domain::tenant::profile::semantics::COMPARED;
 
 use super::agent::endpoints_from_wire;
 use super::text::plain;

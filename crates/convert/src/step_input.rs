@@ -238,7 +238,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
     Some(match (&restore.source, goal) {
         (_, Goal::CreateRoles) if matches!(restore.purpose, Purpose::Recover { .. } | Purpose::Reclaim) => {
             let target = &state.tenants.get(&operation.tenant)?.placement.group;
-            let is_kept = unknown_databases::are_sought(state)
+            let is_kept = unknown_databases::is_search_needed(state)
                 && unknown_databases::kept_on(state, &operation.tenant) == Some(target);
             Input::CreateRoles(v1::PrepareRecovery {
                 deletion: check_deletion(state, operation, is_reclaim),
@@ -338,7 +338,7 @@ fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) 
             }
             false => Vec::new(),
         },
-        lists_archive: unknown_databases::are_sought(state),
+        lists_archive: unknown_databases::is_search_needed(state),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts references to WAL archives, reports about those archives, and a tenant's restore window.
 
 use reeve_domain::backup::restore::window;
-use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
+use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, RANGES_MAX, Range, ReportBody};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Stamp, State, TenantId};
 
@@ -81,22 +81,24 @@ pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> R
 
 /// Reads a primary's report. The report has three optional parts: an archive's status, the status of base backups, and
 /// a notice that an archive was deleted.
-pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRef, News)>, BadField> {
+pub fn report_bodies_from_wire(
+    wire: &v1::SyncWalArchiveRequest,
+) -> Result<Vec<(ArchiveRef, ReportBody)>, BadField> {
     let mut all = Vec::new();
     if let Some(report) = &wire.report {
         let error: String = text::plain(&report.error).chars().take(ERROR_CHARS_MAX).collect();
-        let news = News::Status {
+        let body = ReportBody::Status {
             contents: report.contents.as_ref().map(contents_from_wire).transpose()?,
             error: Some(error).filter(|error| !error.is_empty()),
         };
-        all.push((archive_ref_from_wire("report.archive", report.archive.as_ref())?, news));
+        all.push((archive_ref_from_wire("report.archive", report.archive.as_ref())?, body));
     }
     if let Some(report) = &wire.bases {
-        let news = News::Bases(Box::new(base_backups::report_from_wire(report)?));
-        all.push((archive_ref_from_wire("bases.archive", report.archive.as_ref())?, news));
+        let body = ReportBody::Bases(Box::new(base_backups::report_from_wire(report)?));
+        all.push((archive_ref_from_wire("bases.archive", report.archive.as_ref())?, body));
     }
     if wire.deleted.is_some() {
-        all.push((archive_ref_from_wire("deleted", wire.deleted.as_ref())?, News::Deleted));
+        all.push((archive_ref_from_wire("deleted", wire.deleted.as_ref())?, ReportBody::Deleted));
     }
     Ok(all)
 }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use reeve_database::conninfo::ConnInfo;
 use reeve_database::online::source::APPLICATION_NAME;
-use reeve_domain::tenant::profile::meaning::COMPARED;
+use reeve_domain::tenant::profile::semantics::COMPARED;
 use reeve_pki::server_ca;
 
 pub const INSTALL: &str =

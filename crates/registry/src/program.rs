@@ -172,7 +172,7 @@ fn start() -> anyhow::Result<()> {
         }
         Some(CliCommand::Rejoin { token_file }) => {
             let done = threads.run(rejoin::rejoin(&config, token_file.as_deref()))?;
-            tell_rejoined(&done);
+            print_rejoined(&done);
             Ok(())
         }
         Some(CliCommand::RenewCertificate) => {
@@ -193,7 +193,7 @@ fn start() -> anyhow::Result<()> {
     }
 }
 
-fn tell_rejoined(done: &rejoin::RejoinOutcome) {
+fn print_rejoined(done: &rejoin::RejoinOutcome) {
     let was = done.was.map(|was| format!(" (it was node {was})")).unwrap_or_default();
     println!("joined as node {}{was}", done.id);
     println!("its old data is kept in {}", done.quarantine.display());

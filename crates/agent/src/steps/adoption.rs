@@ -105,7 +105,7 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
         );
         return Err(Error::permanent(IN_USE, why));
     }
-    if let Some(why) = watch::doubt(&watched, now).filter(|_| !order.force) {
+    if let Some(why) = watch::why_maybe_in_use(&watched, now).filter(|_| !order.force) {
         return Err(Error::permanent(IN_USE, format!("{why}; wait, or add --force")));
     }
     adoption::catch_up(server, tenant, context.progress).await?;

@@ -88,7 +88,7 @@ impl IncompleteSince {
     ///
     /// The timer starts only when the leader has opened its own archive. After a restart of all nodes, the archives may
     /// well be complete, but no node can report that until it has opened its archive.
-    pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
+    pub(crate) fn has_lasted(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
             false => _ = self.0.get_or_insert(now),
@@ -146,23 +146,23 @@ mod tests {
 
     #[test]
     fn the_wait_for_a_complete_archive_times_out() {
-        let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
+        let (mut incomplete, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(!nobody.is_whole(true, false, at(0)));
-        assert!(!nobody.is_whole(true, false, at(9)));
-        assert!(nobody.is_whole(true, false, at(10)));
-        assert!(!nobody.is_whole(true, true, at(11)));
-        assert!(!nobody.is_whole(true, false, at(12)));
-        assert!(!nobody.is_whole(true, false, at(21)));
+        assert!(!incomplete.has_lasted(true, false, at(0)));
+        assert!(!incomplete.has_lasted(true, false, at(9)));
+        assert!(incomplete.has_lasted(true, false, at(10)));
+        assert!(!incomplete.has_lasted(true, true, at(11)));
+        assert!(!incomplete.has_lasted(true, false, at(12)));
+        assert!(!incomplete.has_lasted(true, false, at(21)));
     }
 
     #[test]
     fn the_timeout_does_not_run_while_the_archive_opens() {
-        let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
+        let (mut incomplete, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(!nobody.is_whole(false, false, at(0)));
-        assert!(!nobody.is_whole(false, false, at(60)));
-        assert!(!nobody.is_whole(true, false, at(61)), "the timeout starts now");
-        assert!(nobody.is_whole(true, false, at(71)));
+        assert!(!incomplete.has_lasted(false, false, at(0)));
+        assert!(!incomplete.has_lasted(false, false, at(60)));
+        assert!(!incomplete.has_lasted(true, false, at(61)), "the timeout starts now");
+        assert!(incomplete.has_lasted(true, false, at(71)));
     }
 }

@@ -117,7 +117,7 @@ impl MembershipView {
     }
 
     /// Whether a node's archive was recently complete, and the node can catch up without a snapshot.
-    fn is_whole(&self, node: u64) -> bool {
+    fn is_complete(&self, node: u64) -> bool {
         let reaches = |whole: &CompleteArchive| whole.lag <= LAG_MAX && whole.upto >= self.purged;
         self.whole.get(&node).is_some_and(reaches)
     }
@@ -149,8 +149,8 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     }
     let caught_up = |id: &&u64| {
         let is_near = |matched: &u64| group.last_index.saturating_sub(*matched) <= LAG_MAX;
-        let is_whole = group.nobody_is_whole || group.is_whole(**id);
-        is_whole && group.matched.get(id).is_some_and(is_near)
+        let is_complete = group.nobody_is_whole || group.is_complete(**id);
+        is_complete && group.matched.get(id).is_some_and(is_near)
     };
     if let Some(ready) = group.learners.iter().find(caught_up) {
         return Some(MembershipChange::Promote(*ready));
@@ -284,20 +284,20 @@ impl Consensus {
     pub(crate) async fn reconcile(self) {
         let mut beat = time::interval(PERIOD);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut nobody, mut needed) = (IncompleteSince::default(), Vec::new());
+        let (mut incomplete, mut needed) = (IncompleteSince::default(), Vec::new());
         loop {
             beat.tick().await;
             let leads = self.raft().metrics().borrow_watched().state == ServerState::Leader;
             if !leads {
                 self.wholes().forget();
-                (nobody, needed) = (IncompleteSince::default(), Vec::new());
+                (incomplete, needed) = (IncompleteSince::default(), Vec::new());
                 continue;
             }
             let mut group = self.group();
             let is_open = self.handlers().archive_is_open();
             let is_any = self.voters().iter().any(|id| group.whole.contains_key(id));
             group.nobody_is_whole =
-                nobody.is_whole(is_open, is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
+                incomplete.has_lasted(is_open, is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
             let published = self.published();
             let still = std::mem::replace(&mut needed, group.needed(&published.state));
             if needed != still && !needed.is_empty() {
@@ -312,7 +312,7 @@ impl Consensus {
                 continue;
             };
             if let MembershipChange::Promote(id) = &next
-                && !group.is_whole(*id)
+                && !group.is_complete(*id)
             {
                 tracing::warn!(
                     node = id,

@@ -203,9 +203,9 @@ fn damage_location(store: &SnapshotStore, path: &Path) -> io::Result<String> {
         if len == 0 {
             break;
         }
-        let is_whole = body.get(at + 8..at + 8 + len).map(crc32c::crc32c).map(u64::from)
+        let is_complete = body.get(at + 8..at + 8 + len).map(crc32c::crc32c).map(u64::from)
             == number(at + 4).map(|sum| sum as u64);
-        if !is_whole {
+        if !is_complete {
             return Ok(format!("from byte {at} on: block {block} fails its checksum"));
         }
         at += 8 + len;

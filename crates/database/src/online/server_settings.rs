@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use reeve_domain::tenant::profile::meaning::COMPARED;
+use reeve_domain::tenant::profile::semantics::COMPARED;
 
 use crate::cdc::connection::Connection;
 use crate::error::Error;

@@ -2,7 +2,7 @@
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
-use reeve_domain::tenant::profile::{Locale, Profile, meaning};
+use reeve_domain::tenant::profile::{Locale, Profile, semantics};
 use sqlx::Connection;
 use sqlx::postgres::PgConnectOptions;
 
@@ -43,12 +43,12 @@ fn between(
         differences.push(format!("the locale is {new}, not {old}"));
     }
     for (name, old) in source_values {
-        if let Some(new) = copy_values.get(name).filter(|new| !meaning::is_same(name, old, new)) {
+        if let Some(new) = copy_values.get(name).filter(|new| !semantics::is_same(name, old, new)) {
             differences.push(format!("{name} is '{new}', not '{old}'"));
         }
     }
     for one in source.own_settings() {
-        let is_other = !meaning::is_compared(&one.name) && one.name != SHARED_LARGE_OBJECTS;
+        let is_other = !semantics::is_compared(&one.name) && one.name != SHARED_LARGE_OBJECTS;
         if is_other && copy.own(&one.name) != Some(one.value.as_str()) {
             differences.push(format!("the setting {} differs", one.name));
         }

@@ -16,7 +16,7 @@ mod values;
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
-use reeve_domain::tenant::profile::{Locale, Profile, Setting, meaning};
+use reeve_domain::tenant::profile::{Locale, Profile, Setting, semantics};
 
 pub(crate) use self::catalog::read as of_any_database;
 pub use self::compare::differences;
@@ -71,7 +71,7 @@ pub async fn obstacles(server: &Server, tenant: &TenantId, profile: &Profile) ->
     if let Some(locale) = locale {
         obstacles.extend(locale::choose(server, locale).await?.obstacle);
     }
-    let unusual = inherited.iter().filter(|(name, value)| !meaning::is_default(name, value));
+    let unusual = inherited.iter().filter(|(name, value)| !semantics::is_default(name, value));
     let mut wanted = settings.clone();
     wanted.extend(unusual.map(|(name, value)| Setting::of_database(name, value)));
     obstacles.extend(settings::sort(server, server.is_adopted(tenant), &wanted).await?.obstacles);
@@ -177,8 +177,9 @@ pub async fn keep_values(
     let (here, current) = (values::read(server, database).await?, catalog::read(server, database).await?);
     let mut wanted = Vec::new();
     for (name, value) in inherited {
-        let value = meaning::effective(name, current.own(name), value);
-        if !current.decides(name) && here.get(name).is_some_and(|here| !meaning::is_same(name, here, &value))
+        let value = semantics::effective(name, current.own(name), value);
+        if !current.decides(name)
+            && here.get(name).is_some_and(|here| !semantics::is_same(name, here, &value))
         {
             wanted.push(Setting::of_database(name, &value));
         }

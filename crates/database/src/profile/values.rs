@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use reeve_domain::tenant::database_settings::DatabaseSettings;
-use reeve_domain::tenant::profile::meaning::COMPARED;
+use reeve_domain::tenant::profile::semantics::COMPARED;
 use sqlx::postgres::PgConnectOptions;
 use zeroize::Zeroizing;
 

@@ -11,7 +11,7 @@
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::{DatabaseSettings, check};
-use reeve_domain::tenant::profile::meaning;
+use reeve_domain::tenant::profile::semantics;
 
 use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
@@ -63,7 +63,7 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
         return Ok(());
     }
     for (name, value) in listed(server, &tenant.id).await? {
-        if settings.get(&name).is_some_and(|half| meaning::completes(&name, &value, half)) {
+        if settings.get(&name).is_some_and(|half| semantics::completes(&name, &value, half)) {
             settings.insert(name, value);
         } else if name != SHARED_LARGE_OBJECTS
             && check(&name, &value).is_err()
@@ -111,7 +111,7 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
         let is_set = |(name, value): (&String, &String)| {
             found
                 .get(name)
-                .is_some_and(|found| is_adopted || found == value || meaning::completes(name, found, value))
+                .is_some_and(|found| is_adopted || found == value || semantics::completes(name, found, value))
         };
         if !tenant.database_settings.iter().all(is_set) {
             return add(server, tenant, &database).await;

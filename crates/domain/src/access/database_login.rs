@@ -200,7 +200,7 @@ impl LoginCommand {
 
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
-        use crate::access::role::Action::{ChangeTenant, CreateReadOnlyLogin, CreateReadWriteLogin, KnowSelf};
+        use crate::access::role::Action::{ChangeTenant, CreateReadOnlyLogin, CreateReadWriteLogin, UseOwnIdentity};
         match self {
             LoginCommand::Create(command) => {
                 let requirement = match command.access {
@@ -218,9 +218,9 @@ impl LoginCommand {
                     )
                 })
             }
-            // `KnowSelf` is enough here, because `apply` checks that the actor owns the login.
+            // `UseOwnIdentity` is enough here, because `apply` checks that the actor owns the login.
             LoginCommand::Release { login } =>
-                Description::new(RELEASE_0_2, "login.release", on_fleet(KnowSelf), Effect::Plain)
+                Description::new(RELEASE_0_2, "login.release", on_fleet(UseOwnIdentity), Effect::Plain)
                     .detail(move || login.to_string()),
             LoginCommand::Revoke { tenant, login } =>
                 Description::new(RELEASE_0_2, "login.revoke", on_tenant(ChangeTenant, tenant), Effect::Plain)

@@ -71,7 +71,8 @@ pub enum Action {
     /// Acting as an agent: receiving steps for the agent's own instance, and sending reports and heartbeats.
     ServeAsAgent,
     /// Renewing one's own certificate, and reading one's own identity.
-    KnowSelf,
+    #[serde(rename = "KnowSelf")]
+    UseOwnIdentity,
     /// Presenting a join token. This is the only action that needs no certificate.
     Join,
 }
@@ -102,7 +103,7 @@ impl Action {
         Action::CreateReadOnlyLogin,
         Action::CreateReadWriteLogin,
         Action::ServeAsAgent,
-        Action::KnowSelf,
+        Action::UseOwnIdentity,
         Action::Join,
     ];
 
@@ -132,7 +133,7 @@ impl Action {
             Action::CreateReadOnlyLogin => "login.read_only",
             Action::CreateReadWriteLogin => "login.read_write",
             Action::ServeAsAgent => "agent.serve",
-            Action::KnowSelf => "self.know",
+            Action::UseOwnIdentity => "self.know",
             Action::Join => "cluster.join",
         }
     }
@@ -162,9 +163,11 @@ impl Action {
 pub fn allows(role: Role, action: Action) -> bool {
     use Action::*;
     match role {
-        Role::Node => matches!(action, ReadCluster | KnowSelf),
-        Role::Agent => matches!(action, ServeAsAgent | ReadCredential | ReadSchema | KnowSelf),
-        Role::Service => matches!(action, ResolveTenant | ReadCredential | CreateReadOnlyLogin | KnowSelf),
+        Role::Node => matches!(action, ReadCluster | UseOwnIdentity),
+        Role::Agent => matches!(action, ServeAsAgent | ReadCredential | ReadSchema | UseOwnIdentity),
+        Role::Service => {
+            matches!(action, ResolveTenant | ReadCredential | CreateReadOnlyLogin | UseOwnIdentity)
+        }
         Role::Auditor => {
             matches!(
                 action,
@@ -175,7 +178,7 @@ pub fn allows(role: Role, action: Action) -> bool {
                     | ReadCluster
                     | ReadAccess
                     | ReadAlert
-                    | KnowSelf
+                    | UseOwnIdentity
             )
         }
         Role::Operator => matches!(
@@ -194,7 +197,7 @@ pub fn allows(role: Role, action: Action) -> bool {
                 | ChangeAlert
                 | ReadSchema
                 | PushSchema
-                | KnowSelf
+                | UseOwnIdentity
         ),
         Role::Admin => !matches!(action, ReadCredential | ServeAsAgent | Join),
     }

@@ -216,7 +216,7 @@ impl HostedTenant {
 
 /// Whether both tenants would produce the same record, given the same adoption and [`Registered`]. The function
 /// destructures `Tenant` in full, so adding a field to `Tenant` causes a compile error here.
-pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
+pub fn has_same_record(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,
         slug,

@@ -154,7 +154,7 @@ impl Ca {
 impl CaCommand {
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
-        use crate::access::role::Action::{ChangeCluster, KnowSelf};
+        use crate::access::role::Action::{ChangeCluster, UseOwnIdentity};
         let forced = |gate: &Gate| if gate.force { "forced" } else { "" }.to_owned();
         match self {
             CaCommand::Renew(command) =>
@@ -172,7 +172,7 @@ impl CaCommand {
                 Description::new(RELEASE_0_2, "ca.revert", on_fleet(ChangeCluster), Effect::Plain)
                     .detail(move || forced(gate)),
             CaCommand::Confirm(_) =>
-                Description::new(RELEASE_0_2, "ca.confirm", on_fleet(KnowSelf), Effect::Plain),
+                Description::new(RELEASE_0_2, "ca.confirm", on_fleet(UseOwnIdentity), Effect::Plain),
         }
     }
 }

@@ -145,7 +145,7 @@ fn encryption_at_rest(state: &State, group: &Group, seen: Observed<'_>) -> Vec<O
 fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
     let name = &member.name;
     match (encryption::status(state, member), state.encryption.attestations.get(name)) {
-        (encryption::Status::Encrypted, _) if seen.liveness.hears(name, seen.now) => {
+        (encryption::Status::Encrypted, _) if seen.liveness.has_recent_heartbeat(name, seen.now) => {
             (Outcome::Passed, format!("{name} keeps its data on dm-crypt"))
         }
         (encryption::Status::Encrypted, _) => (Outcome::NotChecked, format!("the agent of {name} is silent")),
@@ -309,7 +309,7 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
             (Outcome::Failed, format!("the agent of {name} is too old to record anything"))
         } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
             (Outcome::Failed, format!("{name} has the alert {}", open.kind.name()))
-        } else if !seen.liveness.hears(name, seen.now) {
+        } else if !seen.liveness.has_recent_heartbeat(name, seen.now) {
             (Outcome::NotChecked, format!("the agent of {name} is silent"))
         } else if !state.audit_store.members.contains_key(name) {
             (Outcome::NotChecked, format!("no record of {name} is known to be in the audit store yet"))

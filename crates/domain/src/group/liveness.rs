@@ -28,7 +28,7 @@ pub struct HeartbeatSample {
 
 impl AgentLiveness {
     /// Whether an agent has sent a heartbeat recently.
-    pub fn hears(&self, agent: &Name, now: Stamp) -> bool {
+    pub fn has_recent_heartbeat(&self, agent: &Name, now: Stamp) -> bool {
         let heartbeat = self.agents.get(agent);
         heartbeat.is_some_and(|s| now.millis_since(s.seen) <= AGENT_SILENT_MS)
     }
@@ -37,12 +37,12 @@ impl AgentLiveness {
     pub fn answers_for(&self, state: &State, tenant: &TenantId, now: Stamp) -> bool {
         let tenant = state.tenants.get(tenant);
         let group = tenant.and_then(|tenant| state.groups.get(&tenant.placement.group));
-        group.is_some_and(|group| self.hears_primary(state, group, now))
+        group.is_some_and(|group| self.has_live_primary(state, group, now))
     }
 
     /// Whether a group has a primary whose agent has sent a heartbeat lately.
-    pub fn hears_primary(&self, state: &State, group: &Group, now: Stamp) -> bool {
-        state.has_primary(&group.name) && self.hears(&group.primary, now)
+    pub fn has_live_primary(&self, state: &State, group: &Group, now: Stamp) -> bool {
+        state.has_primary(&group.name) && self.has_recent_heartbeat(&group.primary, now)
     }
 
     /// The last reported progress of an operation's current attempt.

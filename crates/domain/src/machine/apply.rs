@@ -25,7 +25,7 @@ use crate::tenant::resolve::{self, Resolution};
 
 /// A change can start or end operations as a side effect. The change's audit record names at most this many of those
 /// operations.
-const BESIDE_MAX: usize = 16;
+const OTHERS_MAX: usize = 16;
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     }
 
     let watched = (!state.webhooks.is_empty()).then(|| state.clone());
-    let applied = match carry_out(state, at, entry) {
+    let applied = match apply_atomically(state, at, entry) {
         Ok((before, change, given)) if change.happened => {
             if let Some(earlier) = &watched {
                 crate::stream::webhook::detect::record(earlier, state, at);
@@ -133,7 +133,11 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 /// copy-on-write, so cloning is cheap, but modifying the clone copies data. To avoid most of that copying, some
 /// commands run directly on the state ("in place"). That is safe only for a command that makes all of its checks
 /// before it changes anything.
-fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
+fn apply_atomically(
+    state: &mut State,
+    at: Stamp,
+    entry: &Entry,
+) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
         let before = Baseline::of(state, state, &subject);
@@ -173,8 +177,8 @@ struct Baseline {
 impl Baseline {
     fn of(state: &State, next: &State, change: &Change) -> Baseline {
         let mut touched: Vec<_> = change.tenant.iter().cloned().collect();
-        let beside = change.group.iter().filter_map(|group| next.placed.get(group));
-        touched.extend(beside.flatten().cloned());
+        let others = change.group.iter().filter_map(|group| next.placed.get(group));
+        touched.extend(others.flatten().cloned());
         let resolved = touched.into_iter().map(|id| {
             let was = state.tenants.get(&id).map(|tenant| resolve::of(state, tenant));
             (id, was)
@@ -266,7 +270,7 @@ fn record(
                 false if has_both => format!("{detail}; {given}"),
                 false => detail,
             };
-            let summary = format!("{summary}{}{approved}", beside(other_operations));
+            let summary = format!("{summary}{}{approved}", describe_others(other_operations));
             summary.trim_start_matches("; ").to_owned()
         },
         request_id: entry.request.as_ref().map_or_else(String::new, |k| k.id.as_str().to_owned()),
@@ -368,15 +372,15 @@ fn other_operations(before: &Baseline, state: &State, change: &Change) -> Vec<Ar
 }
 
 /// Describes the other operations that a change started or ended, for the audit record.
-fn beside(other_operations: &[Arc<Operation>]) -> String {
-    let summary = other_operations.iter().take(BESIDE_MAX).map(|operation| match operation.status {
+fn describe_others(other_operations: &[Arc<Operation>]) -> String {
+    let summary = other_operations.iter().take(OTHERS_MAX).map(|operation| match operation.status {
         operation::Status::Undone => format!("; {} not possible", operation.id),
         operation::Status::Undoing => format!("; {} cancelled", operation.id),
         _ => format!("; {} begun", operation.id),
     });
     let mut summary: String = summary.collect();
-    if other_operations.len() > BESIDE_MAX {
-        summary.push_str(&format!("; {} more", other_operations.len() - BESIDE_MAX));
+    if other_operations.len() > OTHERS_MAX {
+        summary.push_str(&format!("; {} more", other_operations.len() - OTHERS_MAX));
     }
     summary
 }

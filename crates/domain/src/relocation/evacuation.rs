@@ -387,7 +387,7 @@ fn as_deleted(state: &State, tenant: &TenantId, outcome: &Progress) -> Option<Pr
     let Progress::Failed { is_undone: true, reason, .. } = outcome else {
         return None;
     };
-    let is_deleted = unknown_databases::are_sought(state)
+    let is_deleted = unknown_databases::is_search_needed(state)
         && state.tombstones.contains_key(tenant)
         && [marker::DELETED, marker::ERASED, NOT_IN_ARCHIVE].contains(&reason.as_str());
     is_deleted.then_some(Progress::Deleted { is_erased: reason == marker::ERASED })

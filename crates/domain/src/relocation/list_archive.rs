@@ -37,7 +37,7 @@ pub(super) fn wanted(state: &State, lost: &Name, evacuation: &Evacuation) -> Opt
     let Plan::Recover(recovery) = &evacuation.plan else {
         return None;
     };
-    let is_wanted = unknown_databases::are_sought(state)
+    let is_wanted = unknown_databases::is_search_needed(state)
         && !unknown_databases::is_listed(evacuation)
         && evacuation.listing_operation.is_none()
         && recovery.method != Method::Backup
@@ -133,7 +133,7 @@ impl Workflow for ListArchive {
         }
         let recovery = state.evacuations.get(&self.archive.group);
         let is_own = recovery.is_some_and(|one| one.listing_operation.as_ref() == Some(&operation.id));
-        if !self.is_survey || (is_own && unknown_databases::are_sought(state)) {
+        if !self.is_survey || (is_own && unknown_databases::is_search_needed(state)) {
             unknown_databases::record(state, &self.archive.group, listed);
         }
         Ok(())

@@ -8,7 +8,7 @@ use crate::group::Group;
 use crate::group::config::SettingState;
 use crate::machine::state::State;
 use crate::tenant::database_settings::DatabaseSettings;
-use crate::tenant::profile::meaning::{self, COMPARED};
+use crate::tenant::profile::semantics::{self, COMPARED};
 use crate::tenant::{Tenant, profile};
 use crate::values::Name;
 
@@ -39,8 +39,11 @@ pub(crate) fn changes_for(
     let changed = COMPARED.into_iter().filter_map(|(name, default)| {
         let (old, new) = (value(state, from, name, default)?, value(state, to, name, default)?);
         let own = own.iter().flatten().find_map(|settings| settings.get(name)).map(String::as_str);
-        let is_kept =
-            meaning::is_same(name, &meaning::effective(name, own, old), &meaning::effective(name, own, new));
+        let is_kept = semantics::is_same(
+            name,
+            &semantics::effective(name, own, old),
+            &semantics::effective(name, own, new),
+        );
         (!is_kept).then(|| format!("{name} from '{old}' to '{new}'"))
     });
     let changed: Vec<String> = changed.collect();

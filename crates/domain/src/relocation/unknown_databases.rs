@@ -69,7 +69,7 @@ pub struct Listing {
 
 /// Whether recoveries compare the registry with the backup store. This is needed only if the registry was restored,
 /// because only then can the registry be older than the data in the store.
-pub fn are_sought(state: &State) -> bool {
+pub fn is_search_needed(state: &State) -> bool {
     state.was_restored() && state.cluster.version >= RELEASE_0_4
 }
 
@@ -83,7 +83,7 @@ pub fn is_listed(evacuation: &Evacuation) -> bool {
 
 /// Whether the running recovery of a group still needs a listing of the group's archive.
 pub(crate) fn needs_listing(state: &State, lost: &Name) -> bool {
-    are_sought(state) && evacuation::open(state, lost).is_some_and(|recovery| !is_listed(recovery))
+    is_search_needed(state) && evacuation::open(state, lost).is_some_and(|recovery| !is_listed(recovery))
 }
 
 /// Whether the registry can account for a tenant's database on a lost group. It can if the tenant is being recovered
@@ -298,7 +298,7 @@ fn is_settled(state: &State, group: &Name, id: &TenantId, now: Stamp) -> bool {
 
 /// The unknown databases that need an operator, by the group whose server or archive has them.
 pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> {
-    if !are_sought(state) {
+    if !is_search_needed(state) {
         return BTreeMap::new();
     }
     let found = orphans(state).filter(|(_, finding)| finding.is_open());

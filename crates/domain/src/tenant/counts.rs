@@ -31,9 +31,9 @@ struct OldestCredential {
 impl TenantCounts {
     /// Counts all tenants of a state from scratch.
     pub fn of(state: &State) -> TenantCounts {
-        let mut census = TenantCounts::default();
-        census.take(state);
-        census
+        let mut tenant_counts = TenantCounts::default();
+        tenant_counts.take(state);
+        tenant_counts
     }
 
     /// Updates the counts to match a newer state. Normally this reads only the tenants that changed. If the oldest

@@ -101,7 +101,7 @@ fn attested_encryption_is_reported_as_not_checked() {
     };
     detect(&mut world, Status::NotEncrypted);
     expect(&world, "encryption_at_rest", Failed, "vn-1 is not encrypted");
-    world.say(Command::Encryption(EncryptionCommand::Attest {
+    world.propose(Command::Encryption(EncryptionCommand::Attest {
         member: name("vn-1"),
         evidence: Some("vol-1".into()),
     }));
@@ -156,7 +156,7 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
         identity: identity(20),
         accept_differences: Accept::Nothing,
     };
-    let cloned = world.say(Command::Backup(backup::Command::Clone(Box::new(clone))));
+    let cloned = world.propose(Command::Backup(backup::Command::Clone(Box::new(clone))));
     let mut record = audit::decode(&cloned.record.unwrap().canonical).unwrap();
     assert_eq!(audit::detail::original_of(&record), Some(tenant(1)));
 
@@ -217,7 +217,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
     expect(&world, "database_audit", NotChecked, "no record of vn-1");
     world.state.audit_store.members.insert(name("vn-1"), Default::default());
     expect(&world, "database_audit", Passed, "");
-    world.say_as(
+    world.propose_as(
         Actor::Controller,
         Command::ReportAlerts(alert::ReportAlerts {
             raised: vec![alert::RaisedAlert {

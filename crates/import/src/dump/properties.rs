@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use reeve_database::identifiers::quoted;
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
-use reeve_domain::tenant::profile::{Locale, Profile, Setting, meaning};
+use reeve_domain::tenant::profile::{Locale, Profile, Setting, semantics};
 use reeve_schema::lexer::Class;
 
 use super::Dump;
@@ -78,7 +78,7 @@ impl Properties {
             };
         }
         for ServerSetting { name, value, .. } in &dump.settings {
-            if found.settings.get(name).is_some_and(|own| !meaning::is_whole(name, own)) {
+            if found.settings.get(name).is_some_and(|own| !semantics::is_whole(name, own)) {
                 found.profile.inherited.insert(name.clone(), value.clone());
             }
         }
@@ -87,7 +87,7 @@ impl Properties {
         let of_importer = dump.time_zone.iter().filter(|(_, is_of_role)| *is_of_role).map(|(own, _)| own);
         let mut of_roles = found.role_zones.iter().chain(of_importer);
         found.time_zone_conflict = zone.filter(|_| !is_zone_given).and_then(|zone| {
-            let own = of_roles.find(|own| !meaning::is_same("timezone", own, zone))?;
+            let own = of_roles.find(|own| !semantics::is_same("timezone", own, zone))?;
             Some(format!("a role has {own}, but the tenant would get {zone}").replace(char::is_control, "?"))
         });
         found.is_time_zone_unknown = !is_zone_given && (zone.is_none() || found.time_zone_conflict.is_some());
@@ -103,7 +103,7 @@ impl Properties {
             );
         }
         // The tenant's server may lack this zone, so the load decides about it.
-        if found.settings.get("timezone").is_some_and(|zone| meaning::is_zone_of_machine(zone)) {
+        if found.settings.get("timezone").is_some_and(|zone| semantics::is_zone_of_machine(zone)) {
             found.profile.inherited.extend(found.settings.remove_entry("timezone"));
         }
         found.name_what_is_left_out(&dump.entries);
@@ -121,7 +121,7 @@ impl Properties {
                 own.as_ref().unwrap_or(value)
             ));
         }
-        let kept = match is_for_registry(name, value) && !meaning::is_default(name, value) {
+        let kept = match is_for_registry(name, value) && !semantics::is_default(name, value) {
             true => &mut self.settings,
             false => &mut self.profile.inherited,
         };
@@ -133,7 +133,7 @@ impl Properties {
         let kept = self.settings.get(name).map(String::as_str).or(self.profile.own(name));
         let kept = kept.or(self.profile.inherited.get(name).map(String::as_str));
         let text = format!("role {} has {name} = '{value}'", role.as_deref()?);
-        kept.is_none_or(|kept| !meaning::is_same(name, kept, value))
+        kept.is_none_or(|kept| !semantics::is_same(name, kept, value))
             .then(|| text.replace(char::is_control, "?"))
     }
 
@@ -190,7 +190,7 @@ impl Properties {
                      --database-setting timezone=ZONE"
                 ));
                 self.role_zones.push(value);
-            } else if meaning::is_compared(&name) {
+            } else if semantics::is_compared(&name) {
                 self.role_settings.push(Setting { role: Some(role), ..Setting::of_database(&name, &value) });
             } else {
                 self.warn(&format!("the setting {name} of role {role} is not kept"));

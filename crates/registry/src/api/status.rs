@@ -185,7 +185,7 @@ fn not_offered(status: &Status) -> Status {
 }
 
 /// The error for a response type that does not match its command, which is a bug.
-pub(super) fn odd_answer(what: &'static str) -> Status {
+pub(super) fn unexpected_answer(what: &'static str) -> Status {
     tracing::error!(what, "the state machine returned an unexpected response type");
     error::status(Reason::Internal, format!("unexpected response for {what}; see this node's log"), &[])
 }

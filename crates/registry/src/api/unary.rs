@@ -16,12 +16,14 @@ use tonic::{Request, Response, Status};
 #[tonic::async_trait]
 pub(super) trait UnaryHandler: Send + Sync + 'static {
     const RPC: Rpc;
-    type Asked: Message + Default + 'static;
+    type RequestMessage: Message + Default + 'static;
     /// The response type. It must have the same wire format as the RPC's response message.
     type Answer: Message + 'static;
 
-    async fn answer(self: Arc<Self>, request: Request<Self::Asked>)
-    -> Result<Response<Self::Answer>, Status>;
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Self::RequestMessage>,
+    ) -> Result<Response<Self::Answer>, Status>;
 }
 
 /// Adds the handler's route, which takes precedence over the generated service.
@@ -36,11 +38,11 @@ pub(super) fn route<U: UnaryHandler>(router: Router, handler: Arc<U>, request_by
 
 struct UnaryAdapter<U>(Arc<U>);
 
-impl<U: UnaryHandler> UnaryService<U::Asked> for UnaryAdapter<U> {
+impl<U: UnaryHandler> UnaryService<U::RequestMessage> for UnaryAdapter<U> {
     type Response = U::Answer;
     type Future = BoxFuture<'static, Result<Response<U::Answer>, Status>>;
 
-    fn call(&mut self, request: Request<U::Asked>) -> Self::Future {
+    fn call(&mut self, request: Request<U::RequestMessage>) -> Self::Future {
         self.0.clone().answer(request)
     }
 }

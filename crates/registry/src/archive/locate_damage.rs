@@ -22,7 +22,7 @@ pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
 
 /// Names the damaged sled file. If the config file or a snapshot file has a wrong checksum, names that file. Otherwise
 /// names sled's main file.
-pub(super) fn odd_file(dir: &Path) -> String {
+pub(super) fn damaged_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
         Ok(Some((path, bytes))) => format!("{path}: checksum mismatch in its {bytes} bytes"),

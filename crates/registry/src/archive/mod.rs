@@ -101,7 +101,7 @@ struct Shared {
     heads: RwLock<Option<StateSource>>,
     missing: Notify,
     /// Notified when a read finds damage, or a gap that was not recorded.
-    doubted: Notify,
+    damage_found: Notify,
     damages: DamageList,
 }
 
@@ -121,7 +121,7 @@ impl Shared {
             version: AtomicU32::new(0),
             heads: RwLock::new(None),
             missing: Notify::new(),
-            doubted: Notify::new(),
+            damage_found: Notify::new(),
             damages: DamageList::default(),
         })
     }
@@ -349,15 +349,15 @@ impl Archive {
     }
 
     /// Whether nothing is missing and all fetched changes are on disk. Only then does this node count as caught up.
-    pub fn is_whole(&self) -> bool {
-        self.settle().is_ok() && self.seems_whole()
+    pub fn is_complete(&self) -> bool {
+        self.settle().is_ok() && self.seems_complete()
     }
 
-    /// Like `is_whole`, but does not wait for pending writes.
+    /// Like `is_complete`, but does not wait for pending writes.
     ///
     /// This function must not return true until all changes fetched from peers are on disk. Once it returns true, the
     /// peer that supplied the changes may be removed from the cluster.
-    pub fn seems_whole(&self) -> bool {
+    pub fn seems_complete(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
             // Read this flag last, because the writer sets it before it fills a gap.
@@ -383,8 +383,8 @@ impl Archive {
 
     /// Waits until a read finds damage. Returns at once if a read has found damage since the last call. The caller
     /// should then run `check` to locate all the damage.
-    pub async fn doubted(&self) {
-        self.shared.doubted.notified().await;
+    pub async fn damage_found(&self) {
+        self.shared.damage_found.notified().await;
     }
 
     /// The damage found so far.
@@ -395,7 +395,7 @@ impl Archive {
     fn met_a_hole(&self) {
         match self.shared.store().ok().and_then(|store| store.gap()) {
             Some(_) => self.shared.missing.notify_one(),
-            None => self.shared.doubted.notify_one(),
+            None => self.shared.damage_found.notify_one(),
         }
     }
 
@@ -432,7 +432,7 @@ impl Archive {
                 let broken = Job::Replace(store, chain(error));
                 self.jobs.ask(broken)?;
             }
-            Err(ArchiveError::Damaged { .. }) => self.shared.doubted.notify_one(),
+            Err(ArchiveError::Damaged { .. }) => self.shared.damage_found.notify_one(),
             _ => {}
         }
         result

@@ -14,7 +14,7 @@ use reeve_storage::files;
 use tracing::warn;
 
 use super::ArchiveError;
-use super::locate_damage::{damage_location, odd_file};
+use super::locate_damage::{damage_location, damaged_file};
 use super::store::{Cipher, Store};
 use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
@@ -29,14 +29,14 @@ pub(super) fn open_or_set_aside(
 ) -> Result<Store, ArchiveError> {
     match open(dir, cipher) {
         Ok(store) => {
-            if let Some(oddity) = store.oddity() {
-                damages.found(DataDirPart::Archive, oddity);
+            if let Some(minor_damage) = store.minor_damage() {
+                damages.found(DataDirPart::Archive, minor_damage);
             }
             Ok(store)
         }
         Err(cause) if cause.is_distrust() => {
             let location = match &cause {
-                ArchiveError::Store(_) | ArchiveError::Panicked(_) => odd_file(dir),
+                ArchiveError::Store(_) | ArchiveError::Panicked(_) => damaged_file(dir),
                 ArchiveError::Damaged { offset, .. } => damage_location(dir, *offset),
                 _ => damage_location(dir, None),
             };

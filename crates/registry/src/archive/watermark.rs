@@ -46,8 +46,8 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
     };
     let text = String::from_utf8_lossy(&bytes);
     let read = text.trim_end_matches('\n').split_once(' ').and_then(|(revision, sum)| {
-        let is_whole = sum == sum_of(revision);
-        is_whole.then(|| revision.parse().ok()).flatten()
+        let is_complete = sum == sum_of(revision);
+        is_complete.then(|| revision.parse().ok()).flatten()
     });
     Ok(read.ok_or_else(|| {
         format!("{} is damaged: checksum mismatch in its {} bytes", path.display(), bytes.len())

@@ -13,7 +13,7 @@ use reeve_storage::files;
 use tracing::{error, info};
 
 use super::check::CheckCursor;
-use super::locate_damage::{damage_location, odd_file};
+use super::locate_damage::{damage_location, damaged_file};
 use super::open::{guarded, open, set_aside};
 use super::startup_buffer::StartupBuffer;
 use super::store::Store;
@@ -47,9 +47,9 @@ pub(super) enum Job {
 /// Sends jobs to the writer thread.
 pub(super) struct JobSender {
     queue: SyncSender<Job>,
-    // `bell` must be declared after `queue`, so that `queue` is dropped first. Dropping `bell` then wakes the thread,
-    // which sees the closed queue and exits.
-    bell: Unparker,
+    // `unparker` must be declared after `queue`, so that `queue` is dropped first. Dropping `unparker` then wakes the
+    // thread, which sees the closed queue and exits.
+    unparker: Unparker,
 }
 
 struct Unparker(Thread);
@@ -62,7 +62,7 @@ impl Drop for Unparker {
 
 impl JobSender {
     pub(super) fn new(queue: SyncSender<Job>, thread: Thread) -> JobSender {
-        JobSender { queue, bell: Unparker(thread) }
+        JobSender { queue, unparker: Unparker(thread) }
     }
 
     /// Queues changes. If the thread is waiting for its batch to fill, this call does not wake it.
@@ -74,7 +74,7 @@ impl JobSender {
     /// Queues a job and wakes the thread at once.
     pub(super) fn ask(&self, job: Job) -> Result<(), ArchiveError> {
         self.queue.send(job).map_err(|_| ArchiveError::Stopped)?;
-        self.bell.0.unpark();
+        self.unparker.0.unpark();
         Ok(())
     }
 }
@@ -288,7 +288,7 @@ impl Worker {
         // writes from the Raft log when it restarts. Replacing the store would hide the failure, and would discard
         // the changes that had already reached the disk.
         broken.check_sound()?;
-        let location = odd_file(&self.shared.dir);
+        let location = damaged_file(&self.shared.dir);
         self.shared
             .damages
             .found(DataDirPart::Archive, format!("{location}: {cause}; it is set aside and fetched again"));

@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 
 use super::copy::{self, Written};
 use super::segment::{self, Segment};
-use super::store::{self, AuditStore, Found};
+use super::store::{self, AuditStore, SegmentRead};
 use super::{memory, propose};
 use crate::NodeContext;
 use crate::node::loops;
@@ -87,11 +87,11 @@ impl Stores {
 
     /// Reads an object. Ignores errors from the stores in `former`, because new records must still be stored if one of
     /// those stores is lost.
-    async fn get(&self, name: &str) -> Result<Found, String> {
+    async fn get(&self, name: &str) -> Result<SegmentRead, String> {
         let mut found = self.current.get(name).await?;
         for store in self.former.iter().flatten() {
-            if matches!(found, Found::Missing) {
-                found = store.get(name).await.unwrap_or(Found::Missing);
+            if matches!(found, SegmentRead::Missing) {
+                found = store.get(name).await.unwrap_or(SegmentRead::Missing);
             }
         }
         Ok(found)
@@ -99,17 +99,17 @@ impl Stores {
 
     /// Reads an object, and also returns the store that holds it. Fails if a store that may hold the object cannot be
     /// read.
-    pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, Found), String> {
+    pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, SegmentRead), String> {
         let mut found = Ok((&self.current, self.current.get(name).await?));
         for store in &self.former {
-            if !matches!(found, Ok((_, Found::Missing)) | Err(_)) {
+            if !matches!(found, Ok((_, SegmentRead::Missing)) | Err(_)) {
                 break;
             }
             let read = match store {
                 Ok(store) => store.get(name).await.map(|found| (store, found)),
                 Err(why) => Err(why.clone()),
             };
-            if !matches!(read, Ok((_, Found::Missing))) {
+            if !matches!(read, Ok((_, SegmentRead::Missing))) {
                 found = read;
             }
         }
@@ -118,13 +118,13 @@ impl Stores {
 
     async fn has_entry(&self, member: &Name, entry: u64) -> Result<bool, String> {
         let found = self.get(&layout::entry(member, entry)).await?;
-        Ok(!matches!(found, Found::Missing))
+        Ok(!matches!(found, SegmentRead::Missing))
     }
 
     async fn head_at(&self, member: &Name, entry: u64) -> Result<Option<MemberHead>, String> {
         Ok(match self.get(&layout::entry(member, entry)).await? {
-            Found::Intact(segment) => segment::head_of(entry, &segment).map(|(head, _)| head),
-            Found::Missing | Found::Altered => None,
+            SegmentRead::Intact(segment) => segment::head_of(entry, &segment).map(|(head, _)| head),
+            SegmentRead::Missing | SegmentRead::Altered => None,
         })
     }
 }
@@ -201,7 +201,7 @@ async fn write_once(store: &AuditStore, name: String, object: v1::AuditSegment) 
         return Ok(());
     }
     match store.get(&name).await? {
-        Found::Intact(stored) if stored.header == object.header => Ok(()),
+        SegmentRead::Intact(stored) if stored.header == object.header => Ok(()),
         _ => Err(format!("store {}: {name} exists with other content", store.name)),
     }
 }

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::chain::{self, Stores, StoresByRegion};
 use super::search::Chain;
-use super::store::Found;
+use super::store::SegmentRead;
 use super::{memory, propose, receiver, segment};
 use crate::config::Receiver;
 use crate::node::loops;
@@ -182,8 +182,8 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
     let object = layout::entry(member, entry);
     let (store, found) = stores.locate(&object).await?;
     let stored = match found {
-        Found::Intact(segment) => segment::head_of(entry, &segment),
-        Found::Missing | Found::Altered => None,
+        SegmentRead::Intact(segment) => segment::head_of(entry, &segment),
+        SegmentRead::Missing | SegmentRead::Altered => None,
     };
     let Some((head, header)) = stored else {
         return Ok(vec![unreadable(object)]);
@@ -192,15 +192,15 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
     for mut name in segment::part_names(member, &header, &head.hash) {
         let object = name.object();
         let mut found = store.get(&object).await?;
-        if matches!(found, Found::Missing) && name.tenant.is_some() {
+        if matches!(found, SegmentRead::Missing) && name.tenant.is_some() {
             name = PartName { tenant: None, ..name };
             found = store.get(&name.object()).await?;
         }
         match found {
-            Found::Intact(stored) => {
+            SegmentRead::Intact(stored) => {
                 events.extend(stored.parts.iter().flat_map(|part| segment::events(&name, part)))
             }
-            Found::Missing | Found::Altered => events.push(unreadable(object)),
+            SegmentRead::Missing | SegmentRead::Altered => events.push(unreadable(object)),
         }
     }
     Ok(events)

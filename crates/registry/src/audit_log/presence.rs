@@ -12,7 +12,7 @@ use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 
 use super::segment;
-use super::store::{self, AuditStore, Found};
+use super::store::{self, AuditStore, SegmentRead};
 use crate::NodeContext;
 
 /// A placeholder for a member's name. A lost checkpoint is recorded as a break in the audit chain of this
@@ -101,9 +101,9 @@ impl Probe {
         let entry = layout::entry(member, head.entry);
         let stores = regional::holding(&self.state, regional::region_of_member(&self.state, member));
         let stored = match self.get(&stores, &entry).await? {
-            Found::Intact(stored) => segment::head_of(head.entry, &stored),
-            Found::Altered => None,
-            Found::Missing => return Err(self.absent(&stores, &entry)),
+            SegmentRead::Intact(stored) => segment::head_of(head.entry, &stored),
+            SegmentRead::Altered => None,
+            SegmentRead::Missing => return Err(self.absent(&stores, &entry)),
         };
         let stored = stored.filter(|(stored, _)| stored.hash == head.hash);
         let (_, header) = stored.ok_or_else(|| lost(&entry))?;
@@ -111,13 +111,13 @@ impl Probe {
             let object = name.object();
             let mut found = self.get(&stores, &object).await?;
             // If the member was not allowed to report on the part's tenant, the part was stored without a tenant.
-            if matches!(found, Found::Missing) && name.tenant.take().is_some() {
+            if matches!(found, SegmentRead::Missing) && name.tenant.take().is_some() {
                 found = self.get(&stores, &name.object()).await?;
             }
             match found {
-                Found::Intact(_) => {}
-                Found::Altered => return Err(lost(&object)),
-                Found::Missing => return Err(self.absent(&stores, &object)),
+                SegmentRead::Intact(_) => {}
+                SegmentRead::Altered => return Err(lost(&object)),
+                SegmentRead::Missing => return Err(self.absent(&stores, &object)),
             }
         }
         Ok(())
@@ -150,17 +150,17 @@ impl Probe {
         Ok(None)
     }
 
-    async fn get(&self, stores: &[&UsedStore], name: &str) -> Result<Found, Fault> {
+    async fn get(&self, stores: &[&UsedStore], name: &str) -> Result<SegmentRead, Fault> {
         for used in stores {
             let Ok(store) = self.opened(used) else {
                 continue;
             };
             let found = store.get(name).await.map_err(Fault::NotChecked)?;
-            if !matches!(found, Found::Missing) {
+            if !matches!(found, SegmentRead::Missing) {
                 return Ok(found);
             }
         }
-        Ok(Found::Missing)
+        Ok(SegmentRead::Missing)
     }
 
     /// The fault for an object that was not found: `Lost`, unless one of the stores could not be opened.

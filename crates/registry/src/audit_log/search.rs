@@ -11,7 +11,7 @@ use reeve_domain::audit::{self, RecordFields};
 use reeve_domain::{Revision, Stamp, State, TenantId};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::store::{self, AuditStore, Found};
+use super::store::{self, AuditStore, SegmentRead};
 use super::{memory, segment};
 use crate::NodeContext;
 use crate::archive::{Archive, ArchiveError};
@@ -26,7 +26,7 @@ const PARALLEL_READS: usize = 32;
 const CHUNK: u64 = 256;
 
 /// Whether the caller may see a tenant's records. `None` means records that belong to no tenant.
-pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
+pub(crate) type CanSee<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
 
 /// Whether this part of a segment belongs to one of `tenants`. An empty list means all tenants.
 fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
@@ -41,7 +41,7 @@ fn is_in_range(hits: &Hits, name: &PartName) -> bool {
 pub(crate) async fn waiting(
     node: &NodeContext,
     tenants: &[TenantId],
-    sees: Sees<'_>,
+    can_see: CanSee<'_>,
     mut hits: Hits,
 ) -> Option<Hits> {
     let mut held = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) async fn waiting(
     let mut parts = Vec::new();
     for segment in held {
         for (index, (name, _)) in segment.parts.iter().enumerate() {
-            if is_wanted(tenants, name) && is_in_range(&hits, name) && sees(name.tenant.as_ref()) {
+            if is_wanted(tenants, name) && is_in_range(&hits, name) && can_see(name.tenant.as_ref()) {
                 parts.push((segment.clone(), index));
             }
         }
@@ -73,7 +73,7 @@ pub(crate) async fn stored(
     node: &NodeContext,
     state: &State,
     tenants: &[TenantId],
-    sees: Sees<'_>,
+    can_see: CanSee<'_>,
     hits: &mut Hits,
     deadline: Instant,
 ) -> Vec<String> {
@@ -89,7 +89,7 @@ pub(crate) async fn stored(
     for listing in listings {
         let searched = match listing {
             Ok((store, days)) => {
-                let scan = Scan { store: &store, tenants, sees, pause, altered: Vec::new() };
+                let scan = Scan { store: &store, tenants, can_see, pause, altered: Vec::new() };
                 one_store(scan, &days, hits, deadline).await
             }
             Err(why) => Err(why),
@@ -122,7 +122,7 @@ async fn one_store(
 struct Scan<'a> {
     store: &'a AuditStore,
     tenants: &'a [TenantId],
-    sees: Sees<'a>,
+    can_see: CanSee<'a>,
     pause: Instant,
     altered: Vec<String>,
 }
@@ -170,7 +170,7 @@ impl Scan<'_> {
             let objects = self.store.list(&folder).await?;
             names.extend(objects.iter().filter_map(|object| PartName::parse(object)));
         }
-        names.retain(|name| is_in_range(hits, name) && (self.sees)(name.tenant.as_ref()));
+        names.retain(|name| is_in_range(hits, name) && (self.can_see)(name.tenant.as_ref()));
         names.sort_by(|a, b| b.cmp(a));
         Ok(names)
     }
@@ -184,13 +184,13 @@ impl Scan<'_> {
         let found = try_join_all(reads).await?;
         for (name, found) in names.iter().zip(found) {
             match found {
-                Found::Intact(segment) => {
+                SegmentRead::Intact(segment) => {
                     let events = segment.parts.iter().flat_map(|part| segment::events(name, part));
                     events.for_each(|event| hits.offer(event));
                 }
-                Found::Altered => self.altered.push(name.object()),
+                SegmentRead::Altered => self.altered.push(name.object()),
                 // The object has expired since the listing.
-                Found::Missing => {}
+                SegmentRead::Missing => {}
             }
         }
         Ok(())
@@ -242,7 +242,7 @@ impl Chain {
 
     /// Adds the chain's records to `hits`, and skips the shards that the caller may not see. This call blocks the
     /// thread.
-    pub(crate) fn search(&self, sees: Sees<'_>, hits: &mut Hits) -> Result<(), ArchiveError> {
+    pub(crate) fn search(&self, can_see: CanSee<'_>, hits: &mut Hits) -> Result<(), ArchiveError> {
         let pause = Instant::now() + SOURCE_TIME;
         let key = |record: &RecordFields| (record.stamp, registry_id(record.revision));
         // Binary search for the last position whose record is older than the page's start.
@@ -264,7 +264,7 @@ impl Chain {
             records.retain(|(position, _)| *position <= last);
             let oldest = records.first().map(|(_, record)| key(record));
             for (_, record) in records {
-                if sees(TenantId::parse(&record.shard).ok().as_ref()) {
+                if can_see(TenantId::parse(&record.shard).ok().as_ref()) {
                     hits.offer(Event::of_registry(record));
                 }
             }

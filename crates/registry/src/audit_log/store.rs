@@ -40,7 +40,7 @@ pub(crate) struct AuditStore {
 
 /// The result of reading a segment's object.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum SegmentRead {
     Missing,
     /// The registry did not write these bytes under this name.
     Altered,
@@ -180,18 +180,18 @@ impl AuditStore {
         Ok(put == Put::Stored)
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Found, String> {
+    pub(crate) async fn get(&self, name: &str) -> Result<SegmentRead, String> {
         let object = match self.store.objects().get(&self.store.path(name)).await {
-            Ok(object) if object.meta.size > OBJECT_BYTES_MAX => return Ok(Found::Altered),
+            Ok(object) if object.meta.size > OBJECT_BYTES_MAX => return Ok(SegmentRead::Altered),
             Ok(object) => object,
-            Err(object_store::Error::NotFound { .. }) => return Ok(Found::Missing),
+            Err(object_store::Error::NotFound { .. }) => return Ok(SegmentRead::Missing),
             Err(error) => return Err(self.failed(&error)),
         };
         let bytes = object.bytes().await.map_err(|error| self.failed(&error))?;
         let (content, tag) = bytes.split_at(bytes.len().saturating_sub(layout::TAG_BYTES));
         let verified = hmac::verify(&self.key, &tagged(name, content), tag).ok();
         let segment = verified.and_then(|()| v1::AuditSegment::decode(content).ok());
-        Ok(segment.map_or(Found::Altered, Found::Intact))
+        Ok(segment.map_or(SegmentRead::Altered, SegmentRead::Intact))
     }
 
     /// The full names of all objects below a folder.

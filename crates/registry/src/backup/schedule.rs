@@ -43,9 +43,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 enum ScheduleError {
     #[error(transparent)]
-    Shelf(#[from] BackupStoreError),
+    Store(#[from] BackupStoreError),
     #[error("the backup could not be recorded in the registry: {0}")]
-    Unsaid(String),
+    NotRecorded(String),
     #[error("it took longer than {} s", .0.as_secs())]
     Late(Duration),
 }
@@ -53,8 +53,8 @@ enum ScheduleError {
 impl ScheduleError {
     fn trouble(&self) -> BackupFailure {
         let diagnosis = match self {
-            ScheduleError::Shelf(error) => error.diagnosis(),
-            ScheduleError::Unsaid(_) => Diagnosis::new(Cause::Registry, self.to_string()),
+            ScheduleError::Store(error) => error.diagnosis(),
+            ScheduleError::NotRecorded(_) => Diagnosis::new(Cause::Registry, self.to_string()),
             ScheduleError::Late(_) => Diagnosis::new(Cause::Deadline, self.to_string()),
         };
         BackupFailure { reason: diagnosis.cause.label(), what: diagnosis.what, fix: diagnosis.cause.fix() }
@@ -119,7 +119,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     let store = BackupStore::open(&settings.url, &settings.s3, &state.cluster.name, &state.cluster.id)?;
     let seen = store.inventory().await?;
     has_come(seen.newest(), time::now().0).map_err(BackupStoreError::from)?;
-    tell(node, seen.newest());
+    set_newest_metric(node, seen.newest());
     if !node.consensus.is_leader() {
         return Ok(());
     }
@@ -128,7 +128,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
         store.tidy(&seen, settings.keep, oldest(settings)).await?;
         return Ok(());
     }
-    if !node.archive.is_whole() {
+    if !node.archive.is_complete() {
         debug!("backup postponed: the archive is not complete yet");
         return Ok(());
     }
@@ -137,21 +137,21 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
         debug!("backup postponed: leadership is not confirmed");
         return Ok(());
     };
-    let witness = AuditOnly {
+    let record = AuditOnly {
         action: SNAPSHOT_KEEP.to_owned(),
         resource: AuditResource::Cluster,
         tenant: None,
         detail: settings.url.clone(),
         validity: None,
     };
-    let response = policy::propose(node, permit, Command::AuditOnly(witness), TIMEOUT).await;
-    let response = response.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
-    response.outcome.map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
+    let response = policy::propose(node, permit, Command::AuditOnly(record), TIMEOUT).await;
+    let response = response.map_err(|error| ScheduleError::NotRecorded(error.to_string()))?;
+    response.outcome.map_err(|refusal| ScheduleError::NotRecorded(refusal.to_string()))?;
 
     let state = node.consensus.published().state.clone();
     let kept = write(node, &store, state, slot).await?;
     let seen = store.inventory().await?;
-    tell(node, seen.newest());
+    set_newest_metric(node, seen.newest());
     let gone = store.tidy(&seen, settings.keep, oldest(settings)).await?;
     let swept = sweep(&store, &seen).await;
     match kept {
@@ -214,7 +214,7 @@ pub(super) fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreErr
 
 /// Sets the metric for the time of the newest backup. The metric shows the start of the backup's period (its `Slot`).
 /// The backup is certain to hold every change made before that time.
-fn tell(node: &NodeContext, newest: Option<Slot>) {
+fn set_newest_metric(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     node.metrics.backup_last_success.set((newest / 1_000) as i64);
     node.metrics.backup_store_listed.store(true, Ordering::Release);

@@ -37,7 +37,7 @@ pub const REQUEST: [&str; 2] = ["join.key", "join.csr"];
 pub struct JoinOutcome {
     pub id: u64,
     /// The ids of the cluster's members at the time of the join.
-    pub roll: Vec<u64>,
+    pub members: Vec<u64>,
 }
 
 /// Checks the join token's format and the seed settings, without contacting another node.
@@ -138,7 +138,7 @@ pub async fn join_if(
     tracing::info!(identity = %spiffe, "joined the cluster");
     // Skip removed nodes. The response lists a removed node, without an address, until it has left the Raft group.
     let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
-    Ok(JoinOutcome { id: answer.node_id, roll: listed.map(|node| node.id).collect() })
+    Ok(JoinOutcome { id: answer.node_id, members: listed.map(|node| node.id).collect() })
 }
 
 /// Wipes the key and the signing request, if they exist, so that they are never sent again.

@@ -136,8 +136,8 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         Ok(Some(id)) if note.joined == Some(id) => {
             join::wipe_request(data_dir)?;
             // The cluster is not contacted again, so assume that the old id is still a member.
-            let roll = note.was.into_iter().collect();
-            join::JoinOutcome { id, roll }
+            let members = note.was.into_iter().collect();
+            join::JoinOutcome { id, members }
         }
         _ => {
             set_aside(data_dir, &aside, is_new)?;
@@ -167,7 +167,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
     }
     let earlier = note.was.into_iter().chain(note.joined);
-    let is_listed = |id: &u64| *id != joined.id && joined.roll.contains(id);
+    let is_listed = |id: &u64| *id != joined.id && joined.members.contains(id);
     Ok(RejoinOutcome {
         id: joined.id,
         was: note.was,

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 struct TermState {
     number: u64,
     memory: AlertHistory,
-    census: TenantCounts,
+    tenant_counts: TenantCounts,
 }
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
@@ -39,13 +39,15 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     let number = node.consensus.term();
     let term = match led {
         Some(term) if term.number == number => term,
-        _ => {
-            led.insert(TermState { number, memory: AlertHistory::default(), census: TenantCounts::default() })
-        }
+        _ => led.insert(TermState {
+            number,
+            memory: AlertHistory::default(),
+            tenant_counts: TenantCounts::default(),
+        }),
     };
     // Evaluate before confirming leadership. Most rounds find no change, and can then skip the confirmation.
     let mut memory = term.memory.clone();
-    if news(node, &mut memory, &mut term.census).await.is_none() {
+    if news(node, &mut memory, &mut term.tenant_counts).await.is_none() {
         term.memory = memory;
         return;
     }
@@ -55,7 +57,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     };
     // Evaluate again. Before leadership was confirmed, the `State` may have lacked commands that earlier leaders
     // committed.
-    let Some(command) = news(node, &mut term.memory, &mut term.census).await else {
+    let Some(command) = news(node, &mut term.memory, &mut term.tenant_counts).await else {
         return;
     };
     let raised = command.raised.iter().map(RaisedAlert::id);
@@ -83,7 +85,7 @@ fn log(state: &State, changed: &[AlertId]) {
 async fn news(
     node: &NodeContext,
     memory: &mut AlertHistory,
-    census: &mut TenantCounts,
+    tenant_counts: &mut TenantCounts,
 ) -> Option<ReportAlerts> {
     let published = node.consensus.published();
     let state = &published.state;
@@ -93,13 +95,13 @@ async fn news(
     let now = controllers::now(state);
     let liveness = node.liveness.own();
     let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
-    let mut counted = std::mem::take(census);
+    let mut counted = std::mem::take(tenant_counts);
     // The evaluation may read every tenant, so it runs on a blocking thread. Do not lower that thread's priority: it
     // holds the lock on the database statistics, and API calls wait for that lock.
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {
-            let seen = AlertInputs { liveness: &liveness, stats, census: &counted };
+            let seen = AlertInputs { liveness: &liveness, stats, tenant_counts: &counted };
             evaluate(&all.state, seen, terms, now)
         });
         (found, counted)
@@ -125,6 +127,6 @@ async fn news(
     );
     super::partial_streams::alerts(&mut found, state, &node.streams.lock(), controllers::wall());
     alert_rules::failing_loops(&mut found, &node.loops.failing());
-    *census = counted;
+    *tenant_counts = counted;
     delta(state, &found, memory, now)
 }

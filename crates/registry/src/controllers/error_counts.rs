@@ -138,7 +138,7 @@ fn awaiting_check(state: &State) -> Vec<&Rollout> {
 async fn check(node: &NodeContext, state: &State, rollout: &Rollout) -> Result<(), String> {
     let (asked, watched) = (super::now(state), rollout.watched_before_wave(state));
     let compared = compare_errors(node, state, watched, Instant::now() + ANSWER_TIMEOUT).await;
-    let Some(next) = rollout.judge_errors(&compared, asked) else {
+    let Some(next) = rollout.decide_on_errors(&compared, asked) else {
         return Ok(());
     };
     let permit = policy::for_controller(&node.consensus).await.map_err(|error| error.to_string())?;

@@ -22,17 +22,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(node: NodeContext, settings: Rotation, stop: CancellationToken) {
     node.metrics.rotation_every_seconds.set((settings.every_ms / 1_000) as i64);
     let mut rounds = Rounds::every(EVERY, &node, &stop);
-    let mut census = TenantCounts::default();
+    let mut tenant_counts = TenantCounts::default();
     while let Some(role) = rounds.next().await {
         match role {
-            NodeRole::Leader => round(&node, settings, &mut census).await,
-            NodeRole::Follower => census = TenantCounts::default(),
+            NodeRole::Leader => round(&node, settings, &mut tenant_counts).await,
+            NodeRole::Follower => tenant_counts = TenantCounts::default(),
         }
     }
 }
 
-async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts) {
-    let mut counted = std::mem::take(census);
+async fn round(node: &NodeContext, settings: Rotation, tenant_counts: &mut TenantCounts) {
+    let mut counted = std::mem::take(tenant_counts);
     let published = node.consensus.published();
     let state = &published.state;
     let schedule = Schedule { every_ms: settings.every_ms, at_once_max: settings.at_once };
@@ -51,7 +51,7 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
         (due(&seen.state, &counted, &liveness, &reports, now, schedule), counted)
     });
     let (due, counted) = due.await.unwrap_or_default();
-    *census = counted;
+    *tenant_counts = counted;
     if due.is_empty() {
         return;
     }

@@ -87,7 +87,7 @@ async fn report(node: &NodeContext, report: &NodeReport) -> anyhow::Result<()> {
 pub(super) async fn propose(node: &NodeContext, command: KeysCommand) -> anyhow::Result<()> {
     let published = node.consensus.published();
     let caller = Caller::new(Some(node.signer.spiffe()), None, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    let permit = policy::decide(&published.state, &caller, Action::KnowSelf, None)?;
+    let permit = policy::decide(&published.state, &caller, Action::UseOwnIdentity, None)?;
     policy::propose(node, permit, Command::Keys(command), TIMEOUT).await?.outcome?;
     Ok(())
 }

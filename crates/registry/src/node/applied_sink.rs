@@ -52,6 +52,6 @@ impl AppliedSink for ChangeSink {
 
     fn timer(&self) -> LatencyObserver {
         let metrics = self.metrics.clone();
-        Arc::new(move |work, took| metrics.worked(work, took))
+        Arc::new(move |work, took| metrics.record_duration(work, took))
     }
 }

@@ -272,7 +272,7 @@ impl PeerHandlers for PeerRpcHandler {
     }
 
     fn archive_is_whole(&self) -> bool {
-        self.archive.seems_whole()
+        self.archive.seems_complete()
     }
 
     fn archive_is_open(&self) -> bool {

@@ -57,7 +57,7 @@ async fn ready(
         let leader = leader.map_or("none".to_owned(), |id| id.to_string());
         text += &format!(
             "bootstrapped: {founded}\nstopping: {stopping}\nleader: {leader}\nstaleness: {age}\narchive complete: {}\n",
-            node.archive.is_whole()
+            node.archive.is_complete()
         );
     }
     (code, text)

@@ -60,7 +60,7 @@ pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
 async fn wait(node: &NodeContext, every: Duration, bytes_per_second: u64) {
     let again = async {
         loop {
-            node.archive.doubted().await;
+            node.archive.damage_found().await;
             tokio::time::sleep(DOUBT_PAUSE).await;
             if let Err(error) = check_archive(node, bytes_per_second).await {
                 warn!(error = format!("{error:#}"), "the archive could not be scrubbed");

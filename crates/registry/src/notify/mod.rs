@@ -69,7 +69,7 @@ enum DeliveryError {
     #[error("leadership is not confirmed: {0}")]
     NoLeader(String),
     #[error("the delivery could not be recorded: {0}")]
-    Unsaid(String),
+    NotRecorded(String),
 }
 
 /// Runs until `stop` is cancelled. Returns at once if no webhook is configured.
@@ -149,8 +149,8 @@ async fn round(
     }
     let command = Command::MarkDelivered(MarkDelivered { through });
     let committed = policy::propose(node, permit, command, TIMEOUT).await;
-    let committed = committed.map_err(|error| DeliveryError::Unsaid(error.to_string()))?;
-    committed.outcome.map_err(|refusal| DeliveryError::Unsaid(refusal.to_string()))?;
+    let committed = committed.map_err(|error| DeliveryError::NotRecorded(error.to_string()))?;
+    committed.outcome.map_err(|refusal| DeliveryError::NotRecorded(refusal.to_string()))?;
     Ok(next.len())
 }
 

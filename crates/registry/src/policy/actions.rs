@@ -86,7 +86,7 @@ pub fn is_change(action: Action) -> bool {
         | Action::ReadAlert
         | Action::ReadSchema
         | Action::ServeAsAgent
-        | Action::KnowSelf
+        | Action::UseOwnIdentity
         | Action::Join => false,
     }
 }
@@ -161,7 +161,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::CdcDeleteStream => change(ChangeTenant, "cdc.delete", "remove a change stream of {}"),
 
         Rpc::CaGetCa => plain(ReadCluster),
-        Rpc::CaCheckCertificate => plain(KnowSelf),
+        Rpc::CaCheckCertificate => plain(UseOwnIdentity),
         Rpc::CaRenewCa => change(ChangeCluster, "ca.renew", "renew the CA"),
         Rpc::CaRotateCa => change(ChangeCluster, "ca.rotate", "rotate the CA"),
 
@@ -212,14 +212,14 @@ fn row(rpc: Rpc) -> Row {
             change(ChangeCluster, "leader.transfer", "transfer the registry's leadership"),
         Rpc::ClusterSaveSnapshot =>
             change(ChangeCluster, "snapshot.save", "download a backup of the registry"),
-        Rpc::ClusterRenewNode => plain(KnowSelf),
+        Rpc::ClusterRenewNode => plain(UseOwnIdentity),
 
         Rpc::AccessCreateJoinToken | Rpc::IdentityCreateEnrollmentToken =>
             change(ChangeAccess, "join_token.create", "create a join or enrollment token for {}"),
         Rpc::AccessRevokePrincipal | Rpc::IdentityRevokeApiToken | Rpc::IdentityRevokeEnrollmentToken =>
             change(ChangeAccess, "principal.revoke", "revoke a principal or a token"),
         Rpc::AccessListPrincipals => plain(ReadAccess),
-        Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => plain(KnowSelf),
+        Rpc::AccessRenewCertificate | Rpc::AccessWhoAmI => plain(UseOwnIdentity),
 
         Rpc::IdentityListApiTokens | Rpc::IdentityListEnrollmentTokens | Rpc::IdentityListSessions =>
             plain(ReadAccess),
@@ -229,7 +229,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::IdentityUpdatePerson => change(ChangeAccess, "principal.update", "change a person's record"),
         Rpc::IdentityListPeople => plain(ReadCluster),
         Rpc::IdentityBackChannelLogout => Row { name: "session.withdraw", ..plain(Join) },
-        Rpc::IdentitySignOut | Rpc::IdentityCheckSession | Rpc::IdentityCreateSignInLink => plain(KnowSelf),
+        Rpc::IdentitySignOut | Rpc::IdentityCheckSession | Rpc::IdentityCreateSignInLink => plain(UseOwnIdentity),
         Rpc::IdentityRedeemSignInLink
         | Rpc::IdentityStartDeviceSignIn
         | Rpc::IdentityFinishDeviceSignIn
@@ -347,7 +347,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::LoginCreateReadWriteLogin =>
             Row::new(CreateReadWriteLogin, "login.read_write", &[CHANGE, DESTROY, DATA], "read and change the database of {}"),
         Rpc::LoginRevokeLogin => change(ChangeTenant, "login.revoke", "end a database login to {}"),
-        Rpc::LoginReleaseLogin => plain(KnowSelf),
+        Rpc::LoginReleaseLogin => plain(UseOwnIdentity),
         Rpc::LoginSyncLogins => plain(ServeAsAgent),
 
         Rpc::MaintenanceGetMaintenance | Rpc::MaintenanceListMaintenance => plain(ReadTenant),

@@ -78,7 +78,7 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     }
     let action = super::action(rpc);
     let is_allowed = match action {
-        Action::KnowSelf | Action::ResolveTenant | Action::ReadCredential => true,
+        Action::UseOwnIdentity | Action::ResolveTenant | Action::ReadCredential => true,
         // A change to a single tenant can be allowed here. That tenant is checked against the token's scope later,
         // when the permit is issued.
         _ if super::is_change(action) => action.is_scoped(),

@@ -42,7 +42,7 @@ pub(super) struct CheckedCall {
 
 /// Describes why a command needs a second person's approval.
 #[derive(Debug)]
-pub struct Need {
+pub struct ApprovalReason {
     pub policy: Arc<str>,
     /// Whether the command is the trial of a push. The other fields then describe the push. The trial needs the push's
     /// approval, but does not consume it.
@@ -72,7 +72,7 @@ pub struct Need {
     requester_since: Option<Stamp>,
 }
 
-impl Need {
+impl ApprovalReason {
     /// Computes the hash that identifies what is approved. The hash covers the request's fields. It also covers the
     /// request's effect in the current `State`: the affected tenants, the migration files, and any data that would be
     /// dropped.
@@ -166,7 +166,7 @@ impl Permit {
     /// Whether policies apply to this permit's command.
     pub fn is_governed(&self, state: &State) -> bool {
         let principal = self.caller.as_ref().and_then(|caller| state.principals.get(&**caller.id()));
-        !matches!(self.action, Action::Join | Action::KnowSelf)
+        !matches!(self.action, Action::Join | Action::UseOwnIdentity)
             && principal.is_some_and(|known| rules::governs(state, known))
     }
 
@@ -176,7 +176,7 @@ impl Permit {
         state: &State,
         rpc: Rpc,
         command: &Command,
-    ) -> Result<Option<Need>, Denied> {
+    ) -> Result<Option<ApprovalReason>, Denied> {
         self.policy_rev = state.policy_rev;
         (self.call, self.approval) = (None, None);
         let is_checked = |caller: &&Caller| {
@@ -277,7 +277,7 @@ fn evaluate(
     rpc: Rpc,
     command: &Command,
     tenant: Option<&TenantId>,
-) -> Result<Option<Need>, Denied> {
+) -> Result<Option<ApprovalReason>, Denied> {
     let Some(principal) = state.principals.get(&**caller.id()) else {
         return Err(Denied::Unknown(caller.id().to_string()));
     };
@@ -295,7 +295,7 @@ fn evaluate(
         scope: &scope,
         effects: &effects,
         permission: action(rpc),
-        seeing: visibility::seeing(principal.role),
+        visibility_action: visibility::visibility_action(principal.role),
         need: None,
         lifts_rule: false,
     };
@@ -331,7 +331,7 @@ fn evaluate(
             Command::Migration(migration::MigrationCommand::TryPush(order)) => {
                 let push = Command::PushSchema(order.push.clone());
                 if let Some(need) = evaluate(state, caller, rpc, &push, tenant)? {
-                    return Ok(Some(Need { is_for_trial: true, keeps_approval: true, ..need }));
+                    return Ok(Some(ApprovalReason { is_for_trial: true, keeps_approval: true, ..need }));
                 }
             }
             _ => {}
@@ -369,19 +369,21 @@ struct Tally<'a> {
     effects: &'a Effects,
     permission: Action,
     /// The caller sees a tenant only if the policies allow this action on that tenant.
-    seeing: &'static str,
-    need: Option<Need>,
+    visibility_action: &'static str,
+    need: Option<ApprovalReason>,
     lifts_rule: bool,
 }
 
 impl Tally<'_> {
     fn check_all(&mut self, state: &State) -> Result<(), Denied> {
-        let (scope, effects, seeing) = (self.scope, self.effects, self.seeing);
+        let (scope, effects, visibility_action) = (self.scope, self.effects, self.visibility_action);
         let actions = std::iter::once(&effects.action).chain(&effects.implied);
         let actions: Vec<&str> = actions.copied().filter(|action| scope.restricts(action)).collect();
-        let must_see = effects.shows_tenants && scope.restricts(seeing);
+        let must_see = effects.shows_tenants && scope.restricts(visibility_action);
         for id in effects.tenants.iter().filter(|_| must_see || !actions.is_empty()) {
-            if must_see && let Some(policy) = visibility::policy_of(scope.decide_tenant(seeing, state, id)) {
+            if must_see
+                && let Some(policy) = visibility::policy_of(scope.decide_tenant(visibility_action, state, id))
+            {
                 return Err(Denied::hidden_by(&policy));
             }
             for action in &actions {
@@ -452,7 +454,7 @@ impl Tally<'_> {
             Verdict::NeedsApproval(policy) => policy,
         };
         let (effects, permission) = (self.effects, self.permission);
-        let need = self.need.get_or_insert_with(|| Need {
+        let need = self.need.get_or_insert_with(|| ApprovalReason {
             policy,
             is_for_trial: false,
             keeps_approval: false,
@@ -469,7 +471,7 @@ impl Tally<'_> {
             lifts_rule: false,
             requester_since: None,
         });
-        need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
+        need.has_hidden |= visibility::refusing(self.scope, self.visibility_action, resource).is_some();
         need.slugs.insert(resource.slug.clone());
         need.resources.entry(self.scope.key(resource)).or_insert_with(|| resource.clone());
         Ok(())

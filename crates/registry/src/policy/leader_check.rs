@@ -86,7 +86,7 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::ActionOrNode(action, node) => {
             let is_own = permit.caller.as_ref().is_some_and(|caller| is_node(caller, node));
             permit.tenant.is_none()
-                && (permit.action == action || (permit.action == Action::KnowSelf && is_own))
+                && (permit.action == action || (permit.action == Action::UseOwnIdentity && is_own))
         }
         Requirement::RootKeyOr(action) => {
             permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
@@ -94,7 +94,7 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::AnyNode => permit.caller.as_ref().is_some_and(|caller| caller.node().is_some()),
         Requirement::Agent(_) => permit.action == Action::ServeAsAgent,
         Requirement::Certificate => {
-            matches!(permit.action, Action::Join | Action::KnowSelf | Action::ServeAsAgent)
+            matches!(permit.action, Action::Join | Action::UseOwnIdentity | Action::ServeAsAgent)
         }
     }
 }
@@ -139,7 +139,7 @@ impl LeaderCheck {
             (Actor::Principal(id), Requirement::ActionOrNode(action, node)) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 let action = match is_node(&caller, node) {
-                    true => Action::KnowSelf,
+                    true => Action::UseOwnIdentity,
                     false => action,
                 };
                 decided(id, decide(state, &caller, action, None))
@@ -148,19 +148,19 @@ impl LeaderCheck {
                 let seen = unpack(id, proposal)?;
                 let caller = seen.caller()?;
                 let action = match seen.has_root_key && caller.node().is_some() {
-                    true => Action::KnowSelf,
+                    true => Action::UseOwnIdentity,
                     false => action.ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?,
                 };
                 decided(id, decide(state, &caller, action, None))
             }
             (Actor::Principal(id), Requirement::Certificate) => {
                 let caller = unpack(id, proposal)?.caller()?;
-                decided(id, decide(state, &caller, Action::KnowSelf, None))
+                decided(id, decide(state, &caller, Action::UseOwnIdentity, None))
             }
             (Actor::Principal(id), Requirement::AnyNode) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 caller.node().ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?;
-                decided(id, decide(state, &caller, Action::KnowSelf, None))
+                decided(id, decide(state, &caller, Action::UseOwnIdentity, None))
             }
             (Actor::Principal(id), Requirement::Agent(name)) => {
                 let caller = unpack(id, proposal)?.caller()?;
@@ -176,7 +176,7 @@ impl LeaderCheck {
 
 fn check_policies(state: &State, id: &str, proposal: &ForwardedProposal) -> Result<(), Refusal> {
     let tenant = match proposal.entry.command.describe().requirement {
-        Requirement::Action(Action::KnowSelf, _) | Requirement::Certificate => return Ok(()),
+        Requirement::Action(Action::UseOwnIdentity, _) | Requirement::Certificate => return Ok(()),
         Requirement::Action(_, tenant) | Requirement::ControllerOr(_, tenant) => tenant,
         _ => None,
     };

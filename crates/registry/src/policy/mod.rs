@@ -27,7 +27,7 @@ pub use actions::{action, in_words, is_change, policy_action};
 pub use caller::{Caller, SignIn};
 pub use credential::{check_credential, check_escalation, check_temporary};
 pub use effects::rollout_tenants;
-pub use enforce::{ACCESS_REQUEST, Need};
+pub use enforce::{ACCESS_REQUEST, ApprovalReason};
 pub use leader_check::{LeaderCheck, read_caller, write_caller};
 pub use permit::{
     Denied, Permit, RoleGrant, authorize_role, decide, for_controller, for_joiner, for_node_removal,
@@ -39,4 +39,4 @@ pub use reeve_domain::machine::command::audit_only::{
     SNAPSHOT_KEEP, SNAPSHOT_SAVE,
 };
 pub use refused::{RefusalLog, audit_refusal};
-pub use visibility::{Visibility, seeing};
+pub use visibility::{Visibility, visibility_action};

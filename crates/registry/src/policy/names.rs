@@ -20,7 +20,7 @@ pub fn known(state: &State, grant: &RoleGrant<'_>) -> Vec<(&'static str, String)
         known.push((kind, rules::name_of(&principal.id).to_owned()));
     }
     for tenant in state.tenants.values() {
-        if grant.sees(state, tenant) {
+        if grant.can_see(state, tenant) {
             known.push(("Tenant", tenant.slug.to_string()));
         }
     }

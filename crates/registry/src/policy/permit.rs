@@ -129,20 +129,20 @@ impl<'a> RoleGrant<'a> {
     }
 
     /// Whether the caller may see this tenant.
-    pub fn sees(&self, state: &State, tenant: &Tenant) -> bool {
+    pub fn can_see(&self, state: &State, tenant: &Tenant) -> bool {
         let is_shown = |policies: &Visibility<'_>| policies.hiding_tenant(state, tenant).is_none();
         self.sees_placed(state, tenant)
             && self.in_scope(Some(&tenant.id))
             && self.visibility().is_none_or(is_shown)
     }
 
-    /// Whether the caller may see the tenant with this id. Unlike `sees`, it works for deleted tenants.
-    pub fn sees_id(&self, tenant: &TenantId) -> bool {
+    /// Whether the caller may see the tenant with this id. Unlike `can_see`, it works for deleted tenants.
+    pub fn can_see_id(&self, tenant: &TenantId) -> bool {
         self.in_scope(Some(tenant)) && self.hiding(tenant).is_none()
     }
 
     /// Whether the caller may see this operation.
-    pub fn sees_operation(&self, operation: &operation::Operation) -> bool {
+    pub fn can_see_operation(&self, operation: &operation::Operation) -> bool {
         self.principal.scope.holds(&operation.tenant) && self.hiding(&operation.tenant).is_none()
     }
 
@@ -168,7 +168,7 @@ impl<'a> RoleGrant<'a> {
     }
 
     /// Whether the caller may see every tenant. All such callers have the same view.
-    pub fn sees_everything(&self) -> bool {
+    pub fn can_see_everything(&self) -> bool {
         self.has_fleet_scope() && self.visibility().and_then(Visibility::hiding_any).is_none()
     }
 
@@ -240,7 +240,7 @@ pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permi
 /// it has rejoined under a new id.
 pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<Permit, Denied> {
     let action = match caller.node() == Some(node.0) {
-        true => Action::KnowSelf,
+        true => Action::UseOwnIdentity,
         false => Action::ChangeCluster,
     };
     decide(state, caller, action, None)
@@ -249,7 +249,7 @@ pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<
 /// Authorizes this node to create an admin token. The node must first verify that the request for the token was made
 /// with the root key.
 pub fn for_root_key(state: &State, node: &Caller) -> Result<Permit, Denied> {
-    Ok(Permit { has_root_key: true, ..decide(state, node, Action::KnowSelf, None)? })
+    Ok(Permit { has_root_key: true, ..decide(state, node, Action::UseOwnIdentity, None)? })
 }
 
 /// Authorizes a caller that has no certificate and presents a join token. The state machine verifies the token.

@@ -107,7 +107,7 @@ async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String
     // Propose as this node, but with the refused caller's address. The audit record stores that address in encrypted
     // form.
     let own = Caller::new(Some(node.signer.spiffe()), None, address);
-    let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
+    let permit = decide(&published.state, &own, Action::UseOwnIdentity, None).ok();
     drop(published);
     if let Some(permit) = permit {
         let command = Command::Policy(PolicyCommand::RecordRefusal(RefusedCall {

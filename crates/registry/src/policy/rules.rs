@@ -48,7 +48,7 @@ fn is_in_policies(row: &Row) -> bool {
 
 /// Policies cannot stop enrollment, renewal, signing in and out, or an agent's reports.
 pub(super) fn is_exempt(name: &str) -> bool {
-    [Action::Join, Action::KnowSelf, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
+    [Action::Join, Action::UseOwnIdentity, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
 }
 
 /// Whether this principal may perform the action regardless of policies. The exception exists so that no policy can

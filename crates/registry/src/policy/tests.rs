@@ -134,7 +134,7 @@ fn re_enrolling_a_revoked_principal_does_not_revive_its_old_certificates() {
         line: ConnectionHandle::default(),
     };
     let knows = |state: &State, seconds| {
-        decide(state, &Caller::of(&enrolled(seconds)), Action::KnowSelf, None).is_ok()
+        decide(state, &Caller::of(&enrolled(seconds)), Action::UseOwnIdentity, None).is_ok()
     };
     let enrol = |state: &mut State, seconds: u64| {
         principal::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
@@ -153,11 +153,11 @@ fn re_enrolling_a_revoked_principal_does_not_revive_its_old_certificates() {
 fn callers_without_a_certificate_and_revoked_callers_are_denied() {
     let mut state = state();
     let nobody = Caller::new(None, None, "10.0.0.9:1".parse().unwrap());
-    assert!(matches!(decide(&state, &nobody, Action::KnowSelf, None), Err(Denied::NoIdentity)));
+    assert!(matches!(decide(&state, &nobody, Action::UseOwnIdentity, None), Err(Denied::NoIdentity)));
     let stranger = caller("spiffe://hospital/svc/stranger");
-    assert!(matches!(decide(&state, &stranger, Action::KnowSelf, None), Err(Denied::Unknown(_))));
+    assert!(matches!(decide(&state, &stranger, Action::UseOwnIdentity, None), Err(Denied::Unknown(_))));
     principal::revoke(&mut state, id(Role::Service)).unwrap();
-    let gone = decide(&state, &caller(id(Role::Service)), Action::KnowSelf, None);
+    let gone = decide(&state, &caller(id(Role::Service)), Action::UseOwnIdentity, None);
     assert!(matches!(gone, Err(Denied::Revoked(_))));
 }
 
@@ -199,7 +199,7 @@ fn fence() -> Command {
 #[test]
 fn the_leader_derives_the_action_from_the_command() {
     let state = state();
-    let harmless = permit(&state, Role::Service, Action::KnowSelf);
+    let harmless = permit(&state, Role::Service, Action::UseOwnIdentity);
     let smuggled = LeaderCheck.admit(&state, &proposal(&harmless, fence()));
     assert_eq!(smuggled, Err(Refusal::PrincipalRevoked(id(Role::Service).into())));
     let operator = permit(&state, Role::Operator, Action::ChangeGroup);
@@ -272,7 +272,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
     for (permit, expected) in [
         (with_key(Role::Node), [true, true, false]),
         (with_key(Role::Service), [false; 3]),
-        (permit(&state, Role::Node, Action::KnowSelf), [false; 3]),
+        (permit(&state, Role::Node, Action::UseOwnIdentity), [false; 3]),
         (permit(&state, Role::Admin, Action::ChangeAccess), [true, false, true]),
     ] {
         let commands = [mint(Role::Admin), record.clone(), mint(Role::Service)];
@@ -297,7 +297,7 @@ fn an_agent_may_report_only_about_itself() {
 #[test]
 fn a_node_may_remove_only_itself_and_admit_only_its_successor() {
     let state = state();
-    let node = permit(&state, Role::Node, Action::KnowSelf);
+    let node = permit(&state, Role::Node, Action::UseOwnIdentity);
     let remove_node = |id| Command::RemoveNode { node: NodeId(id) };
     let invite = |role, former: Option<u64>| {
         Command::MintToken(MintToken {
@@ -325,7 +325,7 @@ fn a_node_may_remove_only_itself_and_admit_only_its_successor() {
         let admitted = LeaderCheck.admit(&state, &proposal(&node, command.clone()));
         assert_eq!(admitted.is_ok(), may, "{command:?}");
     }
-    let service = permit(&state, Role::Service, Action::KnowSelf);
+    let service = permit(&state, Role::Service, Action::UseOwnIdentity);
     assert!(!leader_check::covers(&service, &remove_node(1)));
     assert!(LeaderCheck.admit(&state, &proposal(&service, remove_node(1))).is_err());
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);

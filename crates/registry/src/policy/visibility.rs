@@ -43,7 +43,7 @@ pub(super) fn check<'a>(
     // A policy that forbids reading a tenant's password does not hide the tenant. Instead, the read fails with an
     // error that names the policy.
     let own = (is_read && action != Action::ReadCredential).then_some(name);
-    let basic = seeing(principal.role);
+    let basic = visibility_action(principal.role);
     let actions = [Some(basic), own.filter(|own| *own != basic)];
     let actions = actions.map(|action| action.filter(|action| scope.restricts(action)));
     Ok(actions.iter().any(Option::is_some).then(|| Visibility {
@@ -56,7 +56,7 @@ pub(super) fn check<'a>(
 
 /// Returns the action that decides which tenants this role can see. A tenant is visible only if policies allow this
 /// action on the tenant.
-pub fn seeing(role: Role) -> &'static str {
+pub fn visibility_action(role: Role) -> &'static str {
     match role {
         Role::Service => Action::ResolveTenant.as_str(),
         _ => Action::ReadTenant.as_str(),

@@ -58,7 +58,7 @@ type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 
 /// Updates the gauges once a second.
 pub(super) async fn run(node: NodeContext, credentials: Credentials) {
-    let (mut seen, mut census) = (LastSample::default(), TenantCounts::default());
+    let (mut seen, mut tenant_counts) = (LastSample::default(), TenantCounts::default());
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 0..=u64::MAX {
@@ -85,10 +85,10 @@ pub(super) async fn run(node: NodeContext, credentials: Credentials) {
             if tick.is_multiple_of(BACKUP_TICKS) {
                 metrics.tenant_backups.update(&published.state, now);
             }
-            count_tenants(&metrics, &published.state, census)
+            count_tenants(&metrics, &published.state, tenant_counts)
         });
         // If the thread cannot start, the gauges keep their values until the next tick.
-        census = counted.await.unwrap_or_default();
+        tenant_counts = counted.await.unwrap_or_default();
     }
 }
 
@@ -195,17 +195,17 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
 
 /// Updates the tenant counts. This function sometimes reads every tenant, which is slow, so it must not run on a
 /// thread that serves API calls.
-fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> TenantCounts {
-    census.take(state);
+fn count_tenants(metrics: &Metrics, state: &State, mut tenant_counts: TenantCounts) -> TenantCounts {
+    tenant_counts.take(state);
     let mut rows = by_region(state, &TENANT_STATES);
-    for (status, home, count) in census.counts() {
+    for (status, home, count) in tenant_counts.counts() {
         let home = home.map(ToString::to_string).unwrap_or_default();
         rows.insert(in_region(status.as_str(), home), count as i64);
     }
     metrics.tenants.show(rows);
-    let oldest = census.oldest_credential().map_or(0, |at| at.0 / 1_000);
+    let oldest = tenant_counts.oldest_credential().map_or(0, |at| at.0 / 1_000);
     metrics.credential_oldest.set(oldest as i64);
-    census
+    tenant_counts
 }
 
 fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stamp>) {

@@ -425,7 +425,7 @@ impl Metrics {
     }
 
     /// Records the duration of a consensus event, such as a log flush.
-    pub fn worked(&self, work: TimedEvent, took: Duration) {
+    pub fn record_duration(&self, work: TimedEvent, took: Duration) {
         if work == TimedEvent::LogFlush {
             self.flushes.took(took);
         }
@@ -466,7 +466,7 @@ impl Metrics {
     }
 
     /// Counts a call that a rate or concurrency limit rejected.
-    pub fn too_much(&self, class: &'static str) {
+    pub fn count_limited(&self, class: &'static str) {
         self.ratelimit_rejections.get_or_create(&[("class", class)]).inc();
     }
 

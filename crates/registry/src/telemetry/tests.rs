@@ -83,7 +83,7 @@ fn page() -> String {
     let disk = [TimedEvent::LogFlush, TimedEvent::SnapshotWrite, TimedEvent::SnapshotInstall];
     let peer = [TimedEvent::PeerAnswer(2), TimedEvent::PeerSilence(2)];
     for work in disk.into_iter().chain(peer) {
-        metrics.worked(work, Duration::from_millis(3));
+        metrics.record_duration(work, Duration::from_millis(3));
     }
     metrics.resynced("lagged");
     metrics.raft_peer_lag_entries.show(one("peer", "2"));

@@ -53,7 +53,7 @@ pub(crate) enum SortOrder {
 }
 
 /// The result of a search, which can be read without the index's lock.
-pub(crate) struct Found<'a> {
+pub(crate) struct Matches<'a> {
     words: &'a [String],
     order: SortOrder,
     after: Option<&'a String>,
@@ -92,7 +92,7 @@ impl TenantIndex {
         words: &'a [String],
         order: SortOrder,
         after: Option<&'a String>,
-    ) -> Found<'a> {
+    ) -> Matches<'a> {
         let mut index = self.index.lock();
         index.update(tenants);
         let sorted = index.sorted.clone();
@@ -104,7 +104,7 @@ impl TenantIndex {
         let matches: Option<Vec<IndexedTenant>> =
             candidates.map(|all| all.filter(|entry| entry.contains(words)).cloned().collect());
         drop(index);
-        Found { words, order, after, sorted, matches: matches.map(|matches| order.sort(matches, after)) }
+        Matches { words, order, after, sorted, matches: matches.map(|matches| order.sort(matches, after)) }
     }
 
     pub(crate) fn rankings(&self) -> &Rankings {
@@ -112,7 +112,7 @@ impl TenantIndex {
     }
 }
 
-impl Found<'_> {
+impl Matches<'_> {
     pub(crate) fn tenants(&self) -> Box<dyn Iterator<Item = &Tenant> + '_> {
         if let Some(matches) = &self.matches {
             return Box::new(matches.iter().map(|entry| entry.tenant.as_ref()));

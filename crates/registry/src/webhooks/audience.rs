@@ -57,7 +57,7 @@ impl<'a> Audience<'a> {
         self.hook.subscribes_to(event.event_type)
             && event.data.approval_id.as_ref().is_none_or(|id| self.sees_approval(id))
             && match &event.data.tenant_id {
-                Some(tenant) => self.sees(tenant),
+                Some(tenant) => self.can_see(tenant),
                 None => self.may(Action::ReadGroup, &Resource::default()),
             }
     }
@@ -81,7 +81,7 @@ impl<'a> Audience<'a> {
             && tenants.all(|tenant| self.may(Action::ReadTenant, tenant))
     }
 
-    fn sees(&self, tenant: &TenantId) -> bool {
+    fn can_see(&self, tenant: &TenantId) -> bool {
         self.creator.scope.holds(tenant) && self.may(Action::ReadTenant, &Resource::of_id(self.state, tenant))
     }
 

@@ -11,7 +11,7 @@ use reeve_database::{Error, adoption, roles};
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
 use reeve_domain::tenant::profile::extras::Publication;
-use reeve_domain::tenant::profile::{NEEDS_FLAG, OTHER_SETTINGS, Profile, meaning};
+use reeve_domain::tenant::profile::{NEEDS_FLAG, OTHER_SETTINGS, Profile, semantics};
 use reeve_proto::v1::load_database::Source;
 use reeve_proto::v1::{LoadDatabase, ProfileOrder};
 use reeve_schema::{Layout, Setup};
@@ -69,7 +69,7 @@ pub(super) async fn choose(
         }
         Some(_) => in_place(context, recorded, &mut obstacles).await?,
     };
-    profile.inherited.retain(|name, _| meaning::is_compared(name));
+    profile.inherited.retain(|name, _| semantics::is_compared(name));
     let mut warnings = Vec::new();
     if let Some(Source::Masked(_)) = load.source {
         let custom = profile.own_settings().filter(|one| one.is_custom());
@@ -342,7 +342,7 @@ pub(super) async fn export_hints(context: &Context<'_>) -> Result<Vec<String>, E
             hints.push(format!("without pg_restore --create, the database lacks the setting {}", one.name));
         }
     }
-    let unusual = profile.inherited.iter().filter(|(name, value)| !meaning::is_default(name, value));
+    let unusual = profile.inherited.iter().filter(|(name, value)| !semantics::is_default(name, value));
     hints.extend(
         unusual.map(|(name, value)| format!("the dump lacks the server's settings; {}", set(name, value))),
     );

@@ -8,7 +8,7 @@ use reeve_domain::backup::restore::differences::RESTORE_DIFFERS;
 use reeve_domain::cluster::registry_restore::forecast::{
     Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
 };
-use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_domain::tenant::Status;
 use reeve_installer::machine::Machine;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_client::v1::Evacuation;
-use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_installer::machine::Machine;
 use serde::Serialize;
 

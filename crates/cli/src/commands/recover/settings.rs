@@ -1,7 +1,7 @@
 //! Gives the new group a lost group's time zone, and its other settings that change what SQL means.
 
 use reeve_client::v1;
-use reeve_domain::tenant::profile::meaning;
+use reeve_domain::tenant::profile::semantics;
 
 use crate::failure::{Failure, refused};
 use crate::session::Session;
@@ -10,7 +10,7 @@ use crate::session::Session;
 /// they suit the lost machine.
 pub(super) async fn copy(from: &str, to: &str, admin: &Session) -> Result<(), Failure> {
     let mut set = config(from, admin).await?.settings;
-    set.retain(|setting| meaning::is_compared(&setting.name));
+    set.retain(|setting| semantics::is_compared(&setting.name));
     if set.is_empty() || config(to, admin).await?.revision > 0 {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Converts between a schema version's number, which is its position in the channel, and its name, such as `V3`.
 
 use reeve_client::v1;
-use reeve_domain::schema::migration::version_names::{self, Found};
+use reeve_domain::schema::migration::version_names::{self, VersionMatch};
 use reeve_schema::Layout;
 
 use crate::args::question;
@@ -50,7 +50,7 @@ impl Versions {
         runs.collect::<Vec<_>>().join(", ")
     }
 
-    pub(crate) fn find(&self, text: &str) -> Result<Found, String> {
+    pub(crate) fn find(&self, text: &str) -> Result<VersionMatch, String> {
         let versions = self.0.versions.iter();
         let versions: Vec<version_names::Version<'_>> =
             versions.map(|one| (one.name.as_str(), path(one))).collect();
@@ -60,7 +60,7 @@ impl Versions {
             is_zero_time(date) || (self.0.layout == Layout::Diesel.name() && date.len() >= "20240611".len());
         let has_date = |name: &str| name.split('_').next().unwrap_or_default().replace('-', "") == date;
         if is_date && let Some(index) = versions.iter().position(|(name, _)| has_date(name)) {
-            return Ok(Found { number: index as u32 + 1, is_by_place: false, other: None });
+            return Ok(VersionMatch { number: index as u32 + 1, is_by_place: false, other: None });
         }
         if is_zero_time(date) {
             return Err(format!(
@@ -79,7 +79,7 @@ impl Versions {
         &self,
         session: &Session,
         text: &str,
-        found: Found,
+        found: VersionMatch,
         may_ask: bool,
     ) -> Result<u32, Failure> {
         if !found.is_by_place {

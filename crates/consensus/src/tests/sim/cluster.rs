@@ -452,7 +452,7 @@ impl PeerHandlers for SimHandlers {
     }
 
     fn archive_is_whole(&self) -> bool {
-        self.0.is_whole()
+        self.0.is_complete()
     }
 }
 

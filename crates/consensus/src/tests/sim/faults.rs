@@ -300,8 +300,8 @@ async fn crash_in_removal(world: &SimCluster) {
         membership::join(world).await;
     }
     let all = world.nodes();
-    let is_whole = || membership::is_settled(world, all.len()) && world.leader().is_some();
-    if !world.until(Duration::from_secs(4), is_whole).await {
+    let is_complete = || membership::is_settled(world, all.len()) && world.leader().is_some();
+    if !world.until(Duration::from_secs(4), is_complete).await {
         return;
     }
     let Some(leader) = world.leader() else { return };

@@ -129,7 +129,7 @@ impl Command {
 
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
-        use crate::access::role::Action::{ChangeAccess, KnowSelf};
+        use crate::access::role::Action::{ChangeAccess, UseOwnIdentity};
         match self {
             Command::CreateToken(command) => {
                 let effect = Effect::Credential(command.role, &command.tenants);
@@ -137,7 +137,7 @@ impl Command {
                     .detail(move || command.summary())
             }
             Command::CreateLink(command) =>
-                Description::new(RELEASE_0_2, "session.link", on_fleet(KnowSelf), Effect::Plain)
+                Description::new(RELEASE_0_2, "session.link", on_fleet(UseOwnIdentity), Effect::Plain)
                     .detail(move || session::id_of(&command.secret_hash).to_string()),
             // The link is the caller's credential, and `session::redeem_link` verifies it.
             Command::RedeemLink(command) =>
@@ -148,9 +148,9 @@ impl Command {
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
                     .detail(move || command.summary()),
             Command::Touch(_) =>
-                Description::new(RELEASE_0_2, "session.use", on_fleet(KnowSelf), Effect::Plain),
+                Description::new(RELEASE_0_2, "session.use", on_fleet(UseOwnIdentity), Effect::Plain),
             Command::SignOut(id) =>
-                Description::new(RELEASE_0_2, "session.sign_out", on_fleet(KnowSelf), Effect::Plain)
+                Description::new(RELEASE_0_2, "session.sign_out", on_fleet(UseOwnIdentity), Effect::Plain)
                     .detail(move || if id.is_none() { "all sessions" } else { "" }.to_owned()),
             Command::EndSession(_) =>
                 Description::new(RELEASE_0_2, "session.end", on_fleet(ChangeAccess), Effect::Plain),

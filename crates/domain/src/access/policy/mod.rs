@@ -104,7 +104,7 @@ impl PolicyCommand {
 
     #[rustfmt::skip]
     pub(crate) fn describe(&self) -> Description<'_> {
-        use crate::access::role::Action::{CancelOperation, ChangeAccess, KnowSelf};
+        use crate::access::role::Action::{CancelOperation, ChangeAccess, UseOwnIdentity};
         match self {
             PolicyCommand::Apply { text, .. } =>
                 Description::new(RELEASE_0_2, "policy.apply", on_fleet(ChangeAccess), Effect::Plain)
@@ -112,7 +112,7 @@ impl PolicyCommand {
             PolicyCommand::Remove { .. } =>
                 Description::new(RELEASE_0_2, "policy.remove", on_fleet(ChangeAccess), Effect::Plain),
             PolicyCommand::RequestApproval(command) =>
-                Description::new(RELEASE_0_2, "approval.request", on_fleet(KnowSelf), Effect::Plain)
+                Description::new(RELEASE_0_2, "approval.request", on_fleet(UseOwnIdentity), Effect::Plain)
                     .detail(move || format!("{} {}", command.action, command.target)),
             PolicyCommand::Decide(command) if command.approve =>
                 Description::new(RELEASE_0_2, "approval.approve", on_fleet(CancelOperation), Effect::Approval(&command.id))

@@ -27,7 +27,9 @@ pub fn stores<'a>(state: &'a State, operation: &Operation) -> Vec<&'a Store> {
     };
     match (operation.kind, step.goal) {
         (Kind::Offboard, Goal::DropDatabase) => store::for_tenant(state, tenant).into_iter().collect(),
-        (Kind::Recover, Goal::CreateRoles | Goal::AdoptDatabase) if unknown_databases::are_sought(state) => {
+        (Kind::Recover, Goal::CreateRoles | Goal::AdoptDatabase)
+            if unknown_databases::is_search_needed(state) =>
+        {
             let current = tenant.regions.iter().filter_map(|region| store::current(state, region));
             // A recovery's read-only store may have been the current one when the tenant was deleted.
             let former = state.backup_stores.values().filter(|store| {

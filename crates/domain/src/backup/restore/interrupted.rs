@@ -39,7 +39,7 @@ pub(super) fn last<'a>(state: &'a State, tenant: &TenantId) -> Option<Interrupte
 /// The interrupted recovery that has left this tenant `provisioning`.
 pub(crate) fn of<'a>(state: &'a State, tenant: &Tenant) -> Option<Interrupted<'a>> {
     let is_left = tenant.status == Status::Provisioning && tenant.operation.is_none();
-    if !is_left || !unknown_databases::are_sought(state) {
+    if !is_left || !unknown_databases::is_search_needed(state) {
         return None;
     }
     last(state, &tenant.id)

@@ -13,7 +13,8 @@ use crate::tenant::{Status, Tenant};
 /// Whether the tenant's creation began before the registry's last restore, and has no known result. A clone or an
 /// import does not count, because its database may hold data that was never verified or masked.
 pub(crate) fn is_unresolved(state: &State, tenant: &Tenant) -> bool {
-    let Some(restore) = state.revision_bumps.last().filter(|_| unknown_databases::are_sought(state)) else {
+    let Some(restore) = state.revision_bumps.last().filter(|_| unknown_databases::is_search_needed(state))
+    else {
         return false;
     };
     let is_its_creation = |o: &Operation| {

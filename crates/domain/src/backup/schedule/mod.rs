@@ -123,7 +123,7 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     let usable = state.groups.values().filter(|group| {
         let supports = |primary| operation::supports(primary, Goal::TakeBackup);
         state.is_steady(&group.name)
-            && agents.hears(&group.primary, now)
+            && agents.has_recent_heartbeat(&group.primary, now)
             && group.primary_member().is_some_and(supports)
     });
     let usable: BTreeMap<&Name, &Group> = usable.map(|group| (&group.name, group)).collect();

@@ -97,7 +97,7 @@ impl Check {
             Some(outcome) => self.verdict_of(&member.name, outcome),
             None if !is_capable(member) => Verdict::NotChecked(NOT_CAPABLE.to_owned()),
             None if now.millis_since(self.started) >= HEARTBEAT_GRACE_MS
-                && !liveness.hears(&member.name, now) =>
+                && !liveness.has_recent_heartbeat(&member.name, now) =>
             {
                 Verdict::NotChecked("its agent sends no heartbeats".to_owned())
             }

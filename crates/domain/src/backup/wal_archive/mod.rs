@@ -115,13 +115,14 @@ pub struct Range {
 pub struct Report {
     pub agent: Name,
     pub archive: ArchiveRef,
-    pub news: News,
+    #[serde(rename = "news")]
+    pub body: ReportBody,
 }
 
 /// The body of a report about an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum News {
+pub enum ReportBody {
     Status {
         /// `None` keeps the previously reported contents.
         contents: Option<Contents>,
@@ -315,12 +316,12 @@ pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Ar
 /// passed since the last recorded report.
 pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
     let newest = of(state, &report.archive.group).last();
-    let (contents, error) = match &report.news {
-        News::Status { contents, error } => (contents, error),
-        News::Deleted => return find(state, &report.archive).is_some(),
-        News::Bases(news) => {
+    let (contents, error) = match &report.body {
+        ReportBody::Status { contents, error } => (contents, error),
+        ReportBody::Deleted => return find(state, &report.archive).is_some(),
+        ReportBody::Bases(body) => {
             let known = find(state, &report.archive);
-            return known.is_some_and(|known| known.bases.after(news, now) != known.bases);
+            return known.is_some_and(|known| known.bases.after(body, now) != known.bases);
         }
     };
     let Some(known) = newest.filter(|known| known.at == report.archive) else {
@@ -348,22 +349,22 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     let group = state.group(&report.archive.group)?;
     // Only the group's own primary may report, with one exception: an agent that is restoring from the archive may
     // report the damage that it finds. A lost group's archive is restored by another group's primary.
-    let is_from_restore = matches!(&report.news, News::Bases(news) if news.is_from_restore());
+    let is_from_restore = matches!(&report.body, ReportBody::Bases(body) if body.is_from_restore());
     if !(is_from_restore && is_read_by(state, &report.archive, &report.agent)) {
         group.check_primary(state, &report.agent)?;
     }
     let (mut archives, name) = (of(state, &group.name).to_vec(), group.name.clone());
     let position = archives.iter().position(|known| known.at == report.archive);
     let known = position.map(|position| archives.remove(position));
-    match report.news {
-        News::Bases(news) => {
+    match report.body {
+        ReportBody::Bases(body) => {
             return Ok(edit(state, &report.archive, |archive| {
-                archive.bases = archive.bases.after(&news, at)
+                archive.bases = archive.bases.after(&body, at)
             }));
         }
-        News::Deleted if known.is_none() => return Ok(Change::none()),
-        News::Deleted => {}
-        News::Status { contents, .. }
+        ReportBody::Deleted if known.is_none() => return Ok(Change::none()),
+        ReportBody::Deleted => {}
+        ReportBody::Status { contents, .. }
             if wanted(state, group, report.archive.system_identifier).as_ref() != Some(&report.archive) =>
         {
             // For an archive that is no longer written, accept only the final report, which gives the archive's end
@@ -375,7 +376,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
                 None => return Ok(Change::none()),
             }
         }
-        News::Status { contents, error } => {
+        ReportBody::Status { contents, error } => {
             let keep_days = store::get(state, &report.archive.store)?.pitr_days;
             let mut archive = known.unwrap_or_else(|| Archive::unlisted(report.archive, keep_days, at));
             archive.contents = contents.or(archive.contents);

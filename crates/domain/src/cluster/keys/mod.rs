@@ -167,7 +167,7 @@ impl Keys {
         held.filter(|held| ring.wal_keys().any(|number| number == *held)).unwrap_or_else(|| ring.wal_key())
     }
 
-    fn is_leaving(&self, id: &str) -> bool {
+    fn is_being_retired(&self, id: &str) -> bool {
         let has = |ring: &Option<Arc<Ring>>| ring.as_ref().map(|ring| ring.key(id).is_some());
         self.retired.contains_key(id) || (has(&self.ring), has(&self.pending)) == (Some(true), Some(false))
     }
@@ -264,7 +264,7 @@ pub(crate) fn check(state: &State, command: &Command) -> Result<(), Refusal> {
         return Ok(());
     }
     let ids = envelopes::count(command);
-    match ids.keys().find(|id| state.keys.is_leaving(id)) {
+    match ids.keys().find(|id| state.keys.is_being_retired(id)) {
         Some(id) => Err(Refusal::Keys(format!(
             "key {id} was retired while this request was on its way; send it again"
         ))),

@@ -25,7 +25,8 @@ pub enum ConflictCause {
     /// The snapshot has the tenant, but its agent has a later record of its deletion.
     Gone { agent: Name, revision: Revision },
     /// The snapshot has the tenant, but the tenant's agent has no record of it, although the agent has later records.
-    Unheard { agent: Name, revision: Revision },
+    #[serde(rename = "Unheard")]
+    NoAgentRecord { agent: Name, revision: Revision },
     /// Records place the tenant on two groups.
     TwoHosts {
         group: Name,
@@ -64,7 +65,7 @@ impl fmt::Display for ConflictCause {
                 f,
                 "it is in the snapshot, but agent {agent} recorded its deletion at revision {revision}; delete it, or {INSPECT} and resume it"
             ),
-            ConflictCause::Unheard { agent, revision } => write!(
+            ConflictCause::NoAgentRecord { agent, revision } => write!(
                 f,
                 "it is in the snapshot, but agent {agent}, whose records go up to revision {revision}, has no record of it; {INSPECT}, then resume or delete it"
             ),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::found_store::{self, Inventory, Note};
+use super::recovery_store::{self, Inventory, Note};
 use crate::access::principal;
 use crate::access::role::Role;
 use crate::backup::deleted::marker;
@@ -109,7 +109,7 @@ pub enum Obstacle {
     OtherVersion(u32),
 }
 
-/// Builds the forecast from a State that has [adopted](found_store::adopt) the store.
+/// Builds the forecast from a State that has [adopted](recovery_store::adopt) the store.
 pub fn of(state: &State, store: &Store, inventory: &Inventory, saved: Stamp, notes: Vec<Note>) -> Forecast {
     let groups = state.groups.values().filter(|group| !evacuation::is_retired(state, &group.name));
     let groups = groups.map(|group| of_group(state, group, &store.name, inventory));
@@ -142,7 +142,7 @@ fn newer_archives(
     saved: Stamp,
 ) -> BTreeMap<String, Stamp> {
     let is_unknown = |folder: &str| {
-        found_store::reference(store, folder).is_some_and(|at| wal_archive::find(state, &at).is_none())
+        recovery_store::reference(store, folder).is_some_and(|at| wal_archive::find(state, &at).is_none())
     };
     let ends = inventory.archives.iter().map(|(folder, found)| (folder.clone(), found.range.until));
     ends.filter(|(folder, end)| *end > saved && is_unknown(folder)).collect()
@@ -224,7 +224,8 @@ fn unless_deleted(state: &State, tenant: &Tenant, inventory: &Inventory, source:
 
 /// The first unused name among REGION-1, REGION-2 and so on. `db-N` is used if the region's name is too long.
 fn unused_name(state: &State, store: &Store, inventory: &Inventory) -> Name {
-    let archives = inventory.archives.keys().filter_map(|folder| found_store::reference(&store.name, folder));
+    let archives =
+        inventory.archives.keys().filter_map(|folder| recovery_store::reference(&store.name, folder));
     let archived: BTreeSet<Name> = archives.map(|at| at.group).collect();
     let is_unused = |name: &Name| {
         !state.groups.contains_key(name)

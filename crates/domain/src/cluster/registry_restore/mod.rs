@@ -12,11 +12,11 @@ mod agent_records;
 mod bounds;
 mod conflict;
 pub mod forecast;
-pub mod found_store;
 mod merge;
 pub mod other_copies;
 pub mod ownership;
 mod reconcile;
+pub mod recovery_store;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

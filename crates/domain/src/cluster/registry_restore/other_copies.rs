@@ -3,7 +3,7 @@
 //! The given store may be an old snapshot of a file server, or a copy that has fallen behind. File times prove nothing,
 //! because a copy may not keep them. So the comparison uses WAL segment numbers and the times in backups' manifests.
 
-use super::found_store::{self, Inventory};
+use super::recovery_store::{self, Inventory};
 use crate::backup::store::{S3, copy};
 use crate::backup::wal_archive::ArchiveRef;
 use crate::backup::{Backup, Store};
@@ -30,7 +30,7 @@ pub fn places<'a>(state: &'a State, store: &Store, url: &str, s3: Option<&S3>) -
 /// Whether `other` has WAL or a tenant's backup that is newer than what `given` has.
 pub fn is_ahead(state: &State, store: &Store, other: Holdings, given: Holdings) -> bool {
     let has_newer_wal = |folder: &String| {
-        let at = found_store::reference(&store.name, folder);
+        let at = recovery_store::reference(&store.name, folder);
         at.is_some_and(|at| !evacuation::is_retired(state, &at.group) && is_wal_ahead(&at, other, given))
     };
     other.inventory.archives.keys().any(has_newer_wal)
@@ -39,7 +39,7 @@ pub fn is_ahead(state: &State, store: &Store, other: Holdings, given: Holdings) 
 
 fn is_wal_ahead(at: &ArchiveRef, other: Holdings, given: Holdings) -> bool {
     let mut archives =
-        given.inventory.archives.keys().filter_map(|one| found_store::reference(&at.store, one));
+        given.inventory.archives.keys().filter_map(|one| recovery_store::reference(&at.store, one));
     // A copy keeps an expired archive a little longer than its original does.
     let is_superseded =
         archives.any(|one| one.group == at.group && (one.epoch, one.wal_key) > (at.epoch, at.wal_key));

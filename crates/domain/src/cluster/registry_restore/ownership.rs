@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::found_store::Note;
+use super::recovery_store::Note;
 use crate::backup::{Store, store};
 use crate::machine::state::State;
 use crate::values::Name;

@@ -40,7 +40,7 @@ impl std::fmt::Display for RestoreDecision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestoreOutcome {
     /// The tenant or group was missing from the snapshot, and is restored from a record.
-    CameBack,
+    Recovered,
     /// The snapshot had an older version of the tenant or group.
     Updated,
     /// There is a conflict, which an operator must settle.
@@ -51,7 +51,7 @@ impl RestoreOutcome {
     /// The outcome as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
-            RestoreOutcome::CameBack => "came back",
+            RestoreOutcome::Recovered => "came back",
             RestoreOutcome::Updated => "updated",
             RestoreOutcome::Fenced => "fenced",
         }
@@ -287,7 +287,7 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
     let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
-    let clash = ConflictCause::Unheard { agent: agent.clone(), revision };
+    let clash = ConflictCause::NoAgentRecord { agent: agent.clone(), revision };
     let mut draft = untouched(known, &[], clash);
     draft.end = known.operation.as_ref().map(|_| End::Stuck);
     Some(draft)
@@ -349,7 +349,7 @@ fn draft(
     let fate = match (clashes.is_empty(), known) {
         (false, _) => RestoreOutcome::Fenced,
         (true, true) => RestoreOutcome::Updated,
-        (true, false) => RestoreOutcome::CameBack,
+        (true, false) => RestoreOutcome::Recovered,
     };
     let sources = statements.iter().map(|s| (s.agent.clone(), s.revision)).collect();
     PlannedMerge { verdict: RestoreDecision { subject, name, fate, clashes, sources }, take, end: None }

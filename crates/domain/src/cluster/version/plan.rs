@@ -25,7 +25,7 @@ pub enum Reason {
     /// These nodes support no higher version.
     Behind(Vec<NodeId>),
     /// The nodes have no version in common: one node needs at least `needed`, but another supports at most `known`.
-    Apart { needed: u32, known: u32 },
+    NoCommonVersion { needed: u32, known: u32 },
 }
 
 impl fmt::Display for Reason {
@@ -34,7 +34,7 @@ impl fmt::Display for Reason {
         match self {
             Reason::Silent(nodes) => write!(f, "nodes {} have not reported their versions", list(nodes)),
             Reason::Behind(nodes) => write!(f, "nodes {} are not upgraded", list(nodes)),
-            Reason::Apart { needed, known } => {
+            Reason::NoCommonVersion { needed, known } => {
                 write!(
                     f,
                     "one node supports cluster versions up to {known}, but another needs at least {needed}"
@@ -65,7 +65,7 @@ pub fn plan(state: &State, lately: &BTreeMap<NodeId, Versions>) -> VersionDecisi
     }
     let needed = known.values().map(|known| known.min).max().unwrap_or(to);
     if needed > to {
-        return VersionDecision::Wait(Reason::Apart { needed, known: to });
+        return VersionDecision::Wait(Reason::NoCommonVersion { needed, known: to });
     }
     VersionDecision::Raise(RaiseVersion { to, known })
 }

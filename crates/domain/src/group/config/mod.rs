@@ -19,7 +19,7 @@ use crate::ids::Revision;
 use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
-use crate::tenant::profile::meaning;
+use crate::tenant::profile::semantics;
 use crate::values::Name;
 
 /// The most settings that a group may have.
@@ -164,9 +164,9 @@ pub(super) fn keep_reported(state: &mut State, group: &Group) {
         return;
     }
     let (revision, mut config) = (state.revision.next(), before.clone());
-    config.settings.retain(|name, _| !meaning::is_compared(name));
+    config.settings.retain(|name, _| !semantics::is_compared(name));
     for (name, one) in &status.settings {
-        if meaning::is_compared(name) && !one.running.is_empty() {
+        if semantics::is_compared(name) && !one.running.is_empty() {
             config.settings.insert(name.clone(), Setting { value: one.running.clone(), revision });
         }
     }

@@ -36,7 +36,7 @@ pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool
 }
 
 /// The reason why a group must not be restarted automatically now, or `None` if a restart is allowed.
-pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
+pub fn restart_obstacle(state: &State, group: &Group, now: Stamp) -> Option<String> {
     let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     if maintenance.is_some_and(|maintenance| maintenance.restarts_off) {
         return Some("automatic restarts are off".to_owned());
@@ -55,7 +55,7 @@ pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp)
     let is_due = |member: &Member| is_outdated(member) || is_due_for_streams(state, group, member);
     if !present().any(is_due)
         || present().any(|member| is_restart_requested(state, group, member))
-        || hindrance(state, group, now).is_some()
+        || restart_obstacle(state, group, now).is_some()
     {
         return None;
     }
@@ -82,7 +82,7 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> Vec<(&Name, String)> {
         if names.is_empty() {
             return None;
         }
-        let why = hindrance(state, group, now)
+        let why = restart_obstacle(state, group, now)
             .unwrap_or_else(|| "the automatic restart has not finished".to_owned());
         Some((&group.name, format!("on {}; {why}", names.join(", "))))
     });

@@ -268,7 +268,7 @@ impl Command {
             Command::CancelOperation(order) => operation::cancel(state, at, order).map(plain),
             Command::BeginOperation(order) => operation::begin_one(state, at, &order).map(plain),
             Command::SetOperationLimits(order) => operation::set_limits(state, at, &order).map(plain),
-            Command::AuditOnly(witness) => Ok(witness.apply(state)),
+            Command::AuditOnly(record) => Ok(record.apply(state)),
             Command::RaiseVersion(order) => version::raise(state, &order).map(plain),
             Command::RetryOperation(order) => operation::retry(state, at, order).map(plain),
             Command::ReportFindings(order) => isolation::report(state, at, order).map(plain),
@@ -346,7 +346,7 @@ impl Command {
             Command::Reverted(order) => order.describe(),
             Command::Usage(order) => order.describe(),
             Command::Webhook(order) => order.describe(),
-            Command::AuditOnly(witness) => witness.describe(),
+            Command::AuditOnly(record) => record.describe(),
 
             Command::Bootstrap(order) =>
                 Description::new(order.version, "cluster.found", Requirement::FirstNode, Effect::Plain),

@@ -39,7 +39,7 @@ pub use queue::{
     SHARED_PER_SERVER, SchedulingOptions, SetLimits, StartOperation, begin_one, set_limits,
 };
 pub(crate) use queue::{
-    IMPOSSIBLE, Load, end_restored, enter, hurry, is_begun, is_free, queued_of, waits_for_tenant,
+    IMPOSSIBLE, Load, end_restored, enter, is_begun, is_free, make_urgent, queued_of, waits_for_tenant,
 };
 pub use report::{
     CANCELLED, Cancel, Outcome, PREEMPTED, Report, Retry, Timeout, cancel, is_counted, report, retry, timeout,

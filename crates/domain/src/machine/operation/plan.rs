@@ -38,7 +38,7 @@ pub struct StepOrder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationDecision {
     /// Nothing needs to be done, because the open step is assigned to an agent that is alive.
-    AtWork { agent: Name },
+    InProgress { agent: Name },
     /// The operation must wait, for this reason.
     Wait(Reason),
     /// Report that the attempt has timed out.
@@ -77,7 +77,7 @@ pub enum Reason {
         holder: OperationId,
     },
     /// A concurrency limit is reached.
-    Room(ExhaustedLimit),
+    LimitReached(ExhaustedLimit),
 }
 
 /// Each text completes the phrase "the operation is waiting for ...".
@@ -102,13 +102,13 @@ impl std::fmt::Display for Reason {
                 write!(f, "the grace period: it is not known which clients hold the old credential")
             }
             Reason::Tenant { holder } => write!(f, "the queue: {holder} is running on its tenant"),
-            Reason::Room(ExhaustedLimit::Server(server)) => {
+            Reason::LimitReached(ExhaustedLimit::Server(server)) => {
                 write!(f, "the queue: server {server} is at its limit of running operations")
             }
-            Reason::Room(ExhaustedLimit::Region(region)) => {
+            Reason::LimitReached(ExhaustedLimit::Region(region)) => {
                 write!(f, "the queue: region {region} is at its limit of running operations")
             }
-            Reason::Room(ExhaustedLimit::Database(user)) => {
+            Reason::LimitReached(ExhaustedLimit::Database(user)) => {
                 write!(f, "operation {user}, which is using the tenant's database")
             }
             Reason::Acknowledged { behind, named } => {
@@ -213,7 +213,7 @@ pub fn decide_next(
             None => return Some(OperationDecision::Wait(Reason::NoPrimary(group.name.clone()))),
             // If the agent sends no heartbeats, its last report about the server may be stale. Fall through, and
             // report the silent agent instead.
-            Some(_) if !liveness.hears(agent, now) => {}
+            Some(_) if !liveness.has_recent_heartbeat(agent, now) => {}
             Some(server) => {
                 return Some(OperationDecision::Wait(Reason::ServerUnusable {
                     group: group.name.clone(),
@@ -234,7 +234,7 @@ pub fn decide_next(
     if now.millis_since(started) > step.timeout_ms && liveness.progress_of(operation).is_none() {
         return overdue();
     }
-    Some(OperationDecision::AtWork { agent: agent.clone() })
+    Some(OperationDecision::InProgress { agent: agent.clone() })
 }
 
 /// The timeouts that the leader should propose now.
@@ -243,7 +243,7 @@ pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<Timeout>
     verdicts
         .filter_map(|verdict| match verdict {
             OperationDecision::Timeout(timeout) => Some(timeout),
-            OperationDecision::AtWork { .. } | OperationDecision::Wait(_) => None,
+            OperationDecision::InProgress { .. } | OperationDecision::Wait(_) => None,
         })
         .collect()
 }

@@ -17,7 +17,7 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
         let holder = state.holder(&operation.tenant)?.id.clone();
         return Some(Reason::Tenant { holder });
     }
-    Load::of(state, |_| true).full(state, operation).map(Reason::Room)
+    Load::of(state, |_| true).full(state, operation).map(Reason::LimitReached)
 }
 
 /// The queued operations that the leader should start.
@@ -32,12 +32,12 @@ pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOpe
     if state.queued.is_empty() {
         return Vec::new();
     }
-    let hears = |server: &Name| liveness.hears(server, now);
+    let hears = |server: &Name| liveness.has_recent_heartbeat(server, now);
     let mut load = Load::of(state, hears);
     let mut begin = Vec::new();
     for operation in state.queued_operations() {
         let may_begin = !waits_for_tenant(state, operation)
-            && operation.group(state).is_ok_and(|group| liveness.hears_primary(state, group, now))
+            && operation.group(state).is_ok_and(|group| liveness.has_live_primary(state, group, now))
             && load.full(state, operation).is_none();
         if may_begin {
             load.add(state, operation, hears);

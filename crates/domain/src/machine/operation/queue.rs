@@ -225,20 +225,20 @@ fn pass_on(state: &mut State, behind: &Operation) {
 }
 
 /// Makes a queued operation urgent.
-pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> Change {
+pub(crate) fn make_urgent(state: &mut State, at: Stamp, mut operation: Operation) -> Change {
     operation.priority = Priority::Urgent;
     operation.modified = state.revision.next();
     let tenant = operation.tenant.clone();
     let change = Change::tenant(&tenant).with_operation(&operation.id);
     pass_on(state, &operation);
     state.store_operation(operation);
-    go_on(state, at, &tenant);
+    start_unblocked(state, at, &tenant);
     change
 }
 
 /// Starts the queued operations that are no longer blocked. Call this after an operation on `tenant` has released its
 /// locks or has stopped counting towards the limits.
-pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
+pub(crate) fn start_unblocked(state: &mut State, at: Stamp, tenant: &TenantId) {
     if state.queued.is_empty() {
         return;
     }

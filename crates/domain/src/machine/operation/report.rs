@@ -387,7 +387,7 @@ pub(crate) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
         other_operations::changed(state, at, &before);
     }
     if !holds_slot {
-        queue::go_on(state, at, &tenant);
+        queue::start_unblocked(state, at, &tenant);
     }
     change
 }

@@ -26,8 +26,8 @@ pub fn evaluate(
     now: Stamp,
 ) {
     match &reports.forwarding {
-        None => evaluation.cannot_tell(Kind::AuditForwardingStalled, RESOURCE),
-        Some(Err(why)) => evaluation.say(Kind::AuditForwardingStalled, RESOURCE, why.clone()),
+        None => evaluation.mark_unknown(Kind::AuditForwardingStalled, RESOURCE),
+        Some(Err(why)) => evaluation.raise(Kind::AuditForwardingStalled, RESOURCE, why.clone()),
         Some(Ok(())) => {}
     }
     let in_use = super::groups_in_use(state).flat_map(|group| &group.members);
@@ -42,7 +42,7 @@ pub fn evaluate(
         let mut gaps: Vec<String> = broken.map(|broken| broken.detail.clone()).into_iter().collect();
         gaps.extend(report.iter().flat_map(|report| report.gaps.clone()));
         if !gaps.is_empty() {
-            evaluation.say_all(Kind::AuditLogGap, name, &gaps);
+            evaluation.raise_all(Kind::AuditLogGap, name, &gaps);
         }
         let Some(report) = report else {
             for kind in [
@@ -51,29 +51,29 @@ pub fn evaluate(
                 Kind::AuditRecordsNotStored,
                 Kind::EmergencyAccess,
             ] {
-                evaluation.cannot_tell(kind, name);
+                evaluation.mark_unknown(kind, name);
             }
-            match liveness.hears(&member.name, now) {
+            match liveness.has_recent_heartbeat(&member.name, now) {
                 // The detail means: the agent is alive, but sends no audit reports.
-                true => evaluation.say(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
-                false => evaluation.cannot_tell(Kind::AuditLogSilent, name),
+                true => evaluation.raise(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
+                false => evaluation.mark_unknown(Kind::AuditLogSilent, name),
             }
             continue;
         };
         if !report.tampering.is_empty() {
-            evaluation.say_all(Kind::AuditLoggingChanged, name, &report.tampering);
+            evaluation.raise_all(Kind::AuditLoggingChanged, name, &report.tampering);
         }
         if let Some(detail) = &report.emergency_access {
-            evaluation.say(Kind::EmergencyAccess, name, detail.clone());
+            evaluation.raise(Kind::EmergencyAccess, name, detail.clone());
         }
         // If no backup store exists, skip this alert. `BackupStoreMissing` is raised instead.
         match report.stalled_since.filter(|_| !state.backup_stores.is_empty()) {
             Some(since) if now.millis_since(since) >= STALLED_MS => {
                 let why = Some(report.error.as_str()).filter(|why| !why.is_empty());
                 let why = why.unwrap_or("the store has not answered");
-                evaluation.say(Kind::AuditRecordsNotStored, name, why.to_owned());
+                evaluation.raise(Kind::AuditRecordsNotStored, name, why.to_owned());
             }
-            Some(_) => evaluation.cannot_tell(Kind::AuditRecordsNotStored, name),
+            Some(_) => evaluation.mark_unknown(Kind::AuditRecordsNotStored, name),
             None => {}
         }
     }

@@ -26,9 +26,9 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Faili
             failing.sort_by_key(|one| one.tenant.as_ref().and_then(|id| position_in(open, id)));
         }
         if !failing.is_empty() {
-            evaluation.say_each(Kind::ApplicationErrors, group.name.as_str(), &failing);
+            evaluation.raise_each(Kind::ApplicationErrors, group.name.as_str(), &failing);
         } else if !reports.is_current(group, now) {
-            evaluation.cannot_tell(Kind::ApplicationErrors, group.name.as_str());
+            evaluation.mark_unknown(Kind::ApplicationErrors, group.name.as_str());
         }
     }
 }

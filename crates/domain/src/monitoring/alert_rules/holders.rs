@@ -33,7 +33,7 @@ pub(super) fn of_member(
 ) {
     let Some(holders) = report.and_then(|report| report.holders.as_ref()) else {
         for kind in [Kind::LongLockWait, Kind::VacuumBlocked, Kind::ReplicationSlotInactive] {
-            evaluation.cannot_tell(kind, member);
+            evaluation.mark_unknown(kind, member);
         }
         return;
     };
@@ -63,7 +63,7 @@ pub(super) fn of_member(
             ));
         } else if one.predates_agent && is_blocking(one, u64::MAX) {
             // An agent's restart must not resolve the alert.
-            evaluation.cannot_tell(Kind::VacuumBlocked, member);
+            evaluation.mark_unknown(Kind::VacuumBlocked, member);
         }
         // Reeve's own slots have the alerts of their standbys, streams and moves.
         if holder.kind == HolderKind::OtherSlot && one.wal_bytes >= WAL_BYTES_MAX {
@@ -77,7 +77,7 @@ pub(super) fn of_member(
         (Kind::ReplicationSlotInactive, retaining),
     ] {
         if !all.is_empty() {
-            evaluation.say_each(kind, member, &all);
+            evaluation.raise_each(kind, member, &all);
         }
     }
 }
@@ -121,8 +121,8 @@ pub(super) fn of_primary(
     let group = name.as_str();
     let (ending, aging) = (Kind::TransactionIdsEnding, Kind::TransactionIdsAging);
     let Some(report) = report else {
-        evaluation.cannot_tell(ending, group);
-        return evaluation.cannot_tell(aging, group);
+        evaluation.mark_unknown(ending, group);
+        return evaluation.mark_unknown(aging, group);
     };
     let Some(Holders { oldest_xid, oldest_multixact, .. }) = &report.holders else {
         return;
@@ -143,10 +143,10 @@ pub(super) fn of_primary(
     let detail = format!("over {millions} million {unit} old in database {database}");
     let found = [occurrence(state, name, database, detail)];
     if *age >= XID_BAD {
-        evaluation.say_each(ending, group, &found);
-        evaluation.cannot_tell(aging, group);
+        evaluation.raise_each(ending, group, &found);
+        evaluation.mark_unknown(aging, group);
     } else {
-        evaluation.say_each(aging, group, &found);
+        evaluation.raise_each(aging, group, &found);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::monitoring::alert::{Kind, Occurrence};
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
     for (member, damaged) in &state.damage {
         let details = damaged.iter().map(|(database, damage)| in_database(database, &damage.detail));
-        evaluation.say_each(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
+        evaluation.raise_each(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
     }
     let groups = super::groups_in_use(state);
     let checked = groups.filter(|group| !features::lacks(state, &group.name, Feature::IntegrityChecks));
@@ -19,7 +19,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
     for member in members.filter(|member| member.facts.steps.contains(CAPABILITY)) {
         let name = &member.name;
         let Some(report) = reports.of(name, now) else {
-            evaluation.cannot_tell(Kind::IntegrityCheckOverdue, name.as_str());
+            evaluation.mark_unknown(Kind::IntegrityCheckOverdue, name.as_str());
             continue;
         };
         let overdue =
@@ -31,7 +31,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
             })
             .collect();
         if !details.is_empty() {
-            evaluation.say_each(Kind::IntegrityCheckOverdue, name.as_str(), &details);
+            evaluation.raise_each(Kind::IntegrityCheckOverdue, name.as_str(), &details);
         }
     }
 }

@@ -59,7 +59,7 @@ pub struct AlertInputs<'a> {
     pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
     /// A precomputed summary of the tenants in the `State` being evaluated, so that the rules need not read every
     /// tenant.
-    pub census: &'a TenantCounts,
+    pub tenant_counts: &'a TenantCounts,
 }
 
 /// The result of one evaluation.
@@ -86,70 +86,70 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     explained.extend(replication(&mut evaluation, state, seen, now));
     for group in groups_in_use(state) {
         if let Some(detail) = crate::group::reverted::explain_briefly(state, group) {
-            evaluation.say(Kind::ServerReverted, group.name.as_str(), detail);
+            evaluation.raise(Kind::ServerReverted, group.name.as_str(), detail);
             explained.insert(&group.name);
         }
     }
     let restarts = crate::group::updates::alerts(state, now);
     for (group, detail) in restarts.into_iter().filter(|(group, _)| !is_retired(state, group)) {
-        evaluation.say(Kind::RestartPending, group.as_str(), detail);
+        evaluation.raise(Kind::RestartPending, group.as_str(), detail);
     }
     let stalled = crate::cluster::keys::needs::overdue(state, now);
     if !stalled.is_empty() {
-        evaluation.say_all(Kind::KeyChangeStalled, crate::cluster::keys::RESOURCE, &stalled);
+        evaluation.raise_all(Kind::KeyChangeStalled, crate::cluster::keys::RESOURCE, &stalled);
     }
     let failures = crate::cluster::keys::provider_check::failures(state);
     if !failures.is_empty() {
-        evaluation.say_all(Kind::KeyProviderFailing, crate::cluster::keys::RESOURCE, &failures);
+        evaluation.raise_all(Kind::KeyProviderFailing, crate::cluster::keys::RESOURCE, &failures);
     }
     for (webhook, detail) in crate::stream::webhook::alerts(state, now) {
-        evaluation.say(Kind::WebhookFailing, webhook.as_str(), detail);
+        evaluation.raise(Kind::WebhookFailing, webhook.as_str(), detail);
     }
     if let Some(detail) = crate::audit::checkpoint::overdue(state, now) {
-        evaluation.say(Kind::AuditCheckpointOverdue, crate::audit::checkpoint::RESOURCE, detail);
+        evaluation.raise(Kind::AuditCheckpointOverdue, crate::audit::checkpoint::RESOURCE, detail);
     }
     if let Some(problems) = state.audit_verification.open_problems() {
-        evaluation.say(Kind::AuditStoreDamaged, audit::store::RESOURCE, problems.summary());
+        evaluation.raise(Kind::AuditStoreDamaged, audit::store::RESOURCE, problems.summary());
     }
     if let Some(why) = verification::unverified(state, now) {
-        evaluation.say(Kind::AuditStoreNotVerified, audit::store::RESOURCE, why);
+        evaluation.raise(Kind::AuditStoreNotVerified, audit::store::RESOURCE, why);
     }
     for (group, details) in crate::relocation::unknown_databases::alerts(state, now) {
-        evaluation.say_all(Kind::UnknownDatabase, group.as_str(), &details);
+        evaluation.raise_all(Kind::UnknownDatabase, group.as_str(), &details);
     }
     findings(&mut evaluation, state);
-    not_ready(&mut evaluation, seen.census, &explained, now);
+    not_ready(&mut evaluation, seen.tenant_counts, &explained, now);
     transaction_ids(&mut evaluation, state, seen, now);
     sequences::evaluate(&mut evaluation, state, seen.stats, now);
     stuck(&mut evaluation, state);
     for (group, moves) in supervise::stalled(state, seen.liveness, now) {
         let all: Vec<_> = moves.into_iter().map(|(tenant, detail)| Occurrence::of(tenant, detail)).collect();
-        evaluation.say_each(Kind::MoveStalled, group.as_str(), &all);
+        evaluation.raise_each(Kind::MoveStalled, group.as_str(), &all);
     }
     for ((kind, channel), details) in migrations::evaluate(state, now) {
-        evaluation.say_each(kind, channel.as_str(), &details);
+        evaluation.raise_each(kind, channel.as_str(), &details);
     }
     for (kind, subject, details) in backups::evaluate(state, now) {
-        evaluation.say_each(kind, subject.as_str(), &details);
+        evaluation.raise_each(kind, subject.as_str(), &details);
     }
     for (kind, group, detail) in backups::of_wal_archives(state, now) {
-        evaluation.say(kind, group.as_str(), detail);
+        evaluation.raise(kind, group.as_str(), detail);
     }
     for group in groups_in_use(state) {
         if let Some(detail) = crate::group::encryption::violation(state, group) {
-            evaluation.say(Kind::EncryptionMissing, group.name.as_str(), detail);
+            evaluation.raise(Kind::EncryptionMissing, group.name.as_str(), detail);
         }
         if let Some(detail) = crate::group::updates::software::collation_mismatch(group) {
-            evaluation.say(Kind::CollationVersionsDiffer, group.name.as_str(), detail);
+            evaluation.raise(Kind::CollationVersionsDiffer, group.name.as_str(), detail);
         }
     }
     for (kind, store, detail) in backups::of_store_copies(state, now) {
-        evaluation.say(kind, store.as_str(), detail);
+        evaluation.raise(kind, store.as_str(), detail);
     }
-    overdue(&mut evaluation, state, seen.census, terms, now);
+    overdue(&mut evaluation, state, seen.tenant_counts, terms, now);
     let tests = state.alerts.values().filter(|alert| alert.kind == Kind::Test);
     for test in tests.filter(|test| test.is_open() && now.millis_since(test.raised) < TEST_MS) {
-        evaluation.say(Kind::Test, &test.subject, test.detail.clone());
+        evaluation.raise(Kind::Test, &test.subject, test.detail.clone());
     }
     evaluation
 }
@@ -160,19 +160,19 @@ pub fn groups_in_use(state: &State) -> impl Iterator<Item = &Group> {
 }
 
 impl AlertEvaluation {
-    pub(crate) fn say(&mut self, kind: Kind, subject: &str, detail: String) {
-        self.say_all(kind, subject, &[detail]);
+    pub(crate) fn raise(&mut self, kind: Kind, subject: &str, detail: String) {
+        self.raise_all(kind, subject, &[detail]);
     }
 
-    /// Like [`Self::say_each`], for problems that concern no single tenant.
-    pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
+    /// Like [`Self::raise_each`], for problems that concern no single tenant.
+    pub(crate) fn raise_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
         let all = details.iter().map(|detail| Occurrence { tenant: None, detail: detail.clone() });
-        self.say_each(kind, subject, &all.collect::<Vec<_>>());
+        self.raise_each(kind, subject, &all.collect::<Vec<_>>());
     }
 
     /// Raises one alert for all occurrences. The alert's message describes the first occurrence, so the caller puts
     /// the most severe occurrence first.
-    pub(crate) fn say_each(&mut self, kind: Kind, subject: &str, all: &[Occurrence]) {
+    pub(crate) fn raise_each(&mut self, kind: Kind, subject: &str, all: &[Occurrence]) {
         let first = all.first().map_or("", |first| first.detail.as_str());
         let listed = all
             .iter()
@@ -194,7 +194,7 @@ impl AlertEvaluation {
         self.wrong.insert(raised.id(), raised);
     }
 
-    pub(crate) fn cannot_tell(&mut self, kind: Kind, subject: &str) {
+    pub(crate) fn mark_unknown(&mut self, kind: Kind, subject: &str) {
         self.unknown.insert(alert::id(kind, subject));
     }
 }
@@ -216,7 +216,7 @@ fn instances<'a>(
             continue;
         }
         let heartbeat = seen.liveness.agents.get(&member.name);
-        let is_silent = !seen.liveness.hears(&member.name, now);
+        let is_silent = !seen.liveness.has_recent_heartbeat(&member.name, now);
         let is_down = member.status == MemberStatus::Down;
         let is_external = state.is_external(&group.name);
         if member.name != group.primary {
@@ -225,34 +225,34 @@ fn instances<'a>(
             } else if is_silent || is_down {
                 let what = if is_silent { "agent" } else { "PostgreSQL" };
                 let detail = format!("of group {}: its {what} does not answer", group.name);
-                evaluation.say(Kind::StandbyDown, agent, detail);
+                evaluation.raise(Kind::StandbyDown, agent, detail);
             }
             continue;
         }
         if is_silent {
-            evaluation.say(Kind::AgentSilent, agent, format!("of group {}", group.name));
+            evaluation.raise(Kind::AgentSilent, agent, format!("of group {}", group.name));
         }
         match (is_silent, is_down) {
             // For an external server the alert is about the group, so that it stays open when another agent takes over.
             (true, _) if is_external => {
-                evaluation.cannot_tell(Kind::ExternalServerUnusable, group.name.as_str())
+                evaluation.mark_unknown(Kind::ExternalServerUnusable, group.name.as_str())
             }
             (false, true) if is_external => {
                 let detail = format!("agent {agent}: {}", problem(member));
-                evaluation.say(Kind::ExternalServerUnusable, group.name.as_str(), detail);
+                evaluation.raise(Kind::ExternalServerUnusable, group.name.as_str(), detail);
             }
-            (true, _) => evaluation.cannot_tell(Kind::PostgresDown, agent),
-            (false, true) => evaluation.say(Kind::PostgresDown, agent, format!("of group {}", group.name)),
+            (true, _) => evaluation.mark_unknown(Kind::PostgresDown, agent),
+            (false, true) => evaluation.raise(Kind::PostgresDown, agent, format!("of group {}", group.name)),
             (false, false) => {}
         }
         if is_silent || is_down {
             explained.insert(&group.name);
-            evaluation.cannot_tell(Kind::IsolationAuditStale, agent);
+            evaluation.mark_unknown(Kind::IsolationAuditStale, agent);
             continue;
         }
         let audited = heartbeat.and_then(|heartbeat| heartbeat.audited);
         if audited.is_none_or(|audited| now.millis_since(audited) > PROVED_MS) {
-            evaluation.say(Kind::IsolationAuditStale, agent, format!("of group {}", group.name));
+            evaluation.raise(Kind::IsolationAuditStale, agent, format!("of group {}", group.name));
         }
     }
     explained
@@ -271,15 +271,15 @@ fn spare_agent(
     let (agent, name) = (spare.name.as_str(), &group.name);
     if is_silent {
         let detail = format!("of group {name}: it sends no heartbeats");
-        evaluation.say(Kind::SpareAgentDown, agent, detail);
+        evaluation.raise(Kind::SpareAgentDown, agent, detail);
     } else if is_down(spare) && group.primary_member().is_some_and(is_down) {
-        evaluation.cannot_tell(Kind::SpareAgentDown, agent);
+        evaluation.mark_unknown(Kind::SpareAgentDown, agent);
     } else if let Some(why) = handover::stored_obstacle(state, group, spare)
         // An operator who gave the spare priority 0 does not want it to take over.
         && (is_down(spare) || group.is_promotable(&spare.name))
     {
         let detail = format!("of group {name}: it {why}");
-        evaluation.say(Kind::SpareAgentDown, agent, detail);
+        evaluation.raise(Kind::SpareAgentDown, agent, detail);
     }
 }
 
@@ -304,19 +304,19 @@ fn replication<'a>(
         };
         if !replication.has_primary() {
             let detail = format!("its last primary was {}", group.primary);
-            evaluation.say(Kind::GroupWithoutPrimary, name.as_str(), detail);
-            evaluation.cannot_tell(Kind::NoSafeStandby, name.as_str());
+            evaluation.raise(Kind::GroupWithoutPrimary, name.as_str(), detail);
+            evaluation.mark_unknown(Kind::NoSafeStandby, name.as_str());
             without_primary.push(name);
             continue;
         }
         let is_up = |standby: &Name| {
             let is_ready = group.standbys().any(|m| m.name == *standby && m.status == MemberStatus::Ready);
-            is_ready && seen.liveness.hears(standby, now)
+            is_ready && seen.liveness.has_recent_heartbeat(standby, now)
         };
         if failover::is_expected(group, replication, now)
             && !failover::can_fail_over(group, replication, is_up, now)
         {
-            evaluation.say(Kind::NoSafeStandby, name.as_str(), format!("its primary is {}", group.primary));
+            evaluation.raise(Kind::NoSafeStandby, name.as_str(), format!("its primary is {}", group.primary));
         }
     }
     without_primary
@@ -343,18 +343,18 @@ fn findings(evaluation: &mut AlertEvaluation, state: &State) {
             Severity::Critical => Kind::IsolationFindingCritical,
             Severity::Warning => Kind::IsolationFindingWarning,
         };
-        evaluation.say_each(kind, agent.as_str(), &all);
+        evaluation.raise_each(kind, agent.as_str(), &all);
     }
 }
 
 fn not_ready(
     evaluation: &mut AlertEvaluation,
-    census: &TenantCounts,
+    tenant_counts: &TenantCounts,
     explained: &BTreeSet<&Name>,
     now: Stamp,
 ) {
     let mut away: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
-    for tenant in census.unready() {
+    for tenant in tenant_counts.unready() {
         let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
         if let Some(unready) = tenant.unready.as_deref().filter(is_long) {
             let detail = format!("{} {}", tenant.id, unready.cause.as_str());
@@ -362,10 +362,10 @@ fn not_ready(
         }
     }
     for group in explained {
-        evaluation.cannot_tell(Kind::TenantsNotReady, group.as_str());
+        evaluation.mark_unknown(Kind::TenantsNotReady, group.as_str());
     }
     for (group, detail) in away.into_iter().filter(|(group, _)| !explained.contains(group)) {
-        evaluation.say_each(Kind::TenantsNotReady, group.as_str(), &detail);
+        evaluation.raise_each(Kind::TenantsNotReady, group.as_str(), &detail);
     }
 }
 
@@ -388,18 +388,18 @@ fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertI
         };
         let Some(&(age, tenant)) = oldest.get(&group.name) else {
             if !placed.iter().any(|id| seen.stats.get(id).is_some_and(is_lately)) {
-                evaluation.cannot_tell(ending, name);
-                evaluation.cannot_tell(aging, name);
+                evaluation.mark_unknown(ending, name);
+                evaluation.mark_unknown(aging, name);
             }
             continue;
         };
         let millions = age / XID_STEP * XID_STEP / 1_000_000;
         let found = [Occurrence::of(tenant, format!("{tenant}: over {millions} million transactions old"))];
         if age >= XID_BAD {
-            evaluation.say_each(ending, name, &found);
-            evaluation.cannot_tell(aging, name);
+            evaluation.raise_each(ending, name, &found);
+            evaluation.mark_unknown(aging, name);
         } else {
-            evaluation.say_each(aging, name, &found);
+            evaluation.raise_each(aging, name, &found);
         }
     }
 }
@@ -414,14 +414,14 @@ fn stuck(evaluation: &mut AlertEvaluation, state: &State) {
         stuck.entry(&tenant.placement.group).or_default().push(Occurrence::of(&tenant.id, detail));
     }
     for (group, detail) in stuck {
-        evaluation.say_each(Kind::OperationStuck, group.as_str(), &detail);
+        evaluation.raise_each(Kind::OperationStuck, group.as_str(), &detail);
     }
 }
 
 fn overdue(
     evaluation: &mut AlertEvaluation,
     state: &State,
-    census: &TenantCounts,
+    tenant_counts: &TenantCounts,
     terms: AgeLimits,
     now: Stamp,
 ) {
@@ -429,21 +429,21 @@ fn overdue(
     // late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
-    for tenant in rotation_schedule::overdue(state, census, now, late) {
+    for tenant in rotation_schedule::overdue(state, tenant_counts, now, late) {
         overdue
             .entry(&tenant.placement.group)
             .or_default()
             .push(Occurrence::of(&tenant.id, tenant.id.to_string()));
     }
     for (group, details) in overdue {
-        evaluation.say_each(Kind::CredentialOverdue, group.as_str(), &details);
+        evaluation.raise_each(Kind::CredentialOverdue, group.as_str(), &details);
     }
 }
 
 /// Adds the alert about the leader's background loops. `failing` has the names of those that have failed recently.
 pub fn failing_loops(evaluation: &mut AlertEvaluation, failing: &[&str]) {
     if !failing.is_empty() {
-        evaluation.say(Kind::RegistryLoopFailing, "registry", failing.join(", "));
+        evaluation.raise(Kind::RegistryLoopFailing, "registry", failing.join(", "));
     }
 }
 

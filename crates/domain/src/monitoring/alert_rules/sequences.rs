@@ -48,7 +48,7 @@ pub(super) fn evaluate(
         }
     }
     for ((kind, group), all) in found {
-        evaluation.say_each(kind, group.as_str(), &all);
+        evaluation.raise_each(kind, group.as_str(), &all);
     }
 
     // An alert stays open until each of its tenants has been checked again, for example after the agent's restart.
@@ -60,7 +60,7 @@ pub(super) fn evaluate(
         if matches!(alert.kind, Kind::SequenceNearLimit | Kind::SequenceEnding | Kind::SequenceBehind)
             && alert.tenant.iter().chain(&alert.tenants).any(is_unchecked)
         {
-            evaluation.cannot_tell(alert.kind, &alert.subject);
+            evaluation.mark_unknown(alert.kind, &alert.subject);
         }
     }
 }

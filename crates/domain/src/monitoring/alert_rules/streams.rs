@@ -41,13 +41,13 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
             Some(seen) if seen.lag_bytes >= LAG_BYTES => {
                 add(Kind::StreamLagging, "over 512 MiB of WAL behind")
             }
-            None if view.is_ordered() => evaluation.cannot_tell(Kind::StreamLagging, group.as_str()),
+            None if view.is_ordered() => evaluation.mark_unknown(Kind::StreamLagging, group.as_str()),
             _ => {}
         }
     }
     for ((kind, group), mut details) in details {
         details.sort_by_key(|(is_waiting, _)| *is_waiting);
         let details: Vec<Occurrence> = details.into_iter().map(|(_, detail)| detail).collect();
-        evaluation.say_each(kind, group.as_str(), &details);
+        evaluation.raise_each(kind, group.as_str(), &details);
     }
 }

@@ -85,8 +85,8 @@ fn disks(
     let found = [Occurrence { tenant: cause.map(|(_, tenant)| tenant.clone()), detail }];
     match level {
         Level::Ok => {}
-        Level::Low => evaluation.say_each(Kind::DiskSpaceLow, subject, &found),
-        Level::Critical => evaluation.say_each(Kind::DiskAlmostFull, subject, &found),
+        Level::Low => evaluation.raise_each(Kind::DiskSpaceLow, subject, &found),
+        Level::Critical => evaluation.raise_each(Kind::DiskAlmostFull, subject, &found),
     }
 }
 
@@ -159,12 +159,12 @@ fn hosted<'a>(
 
 fn raise(evaluation: &mut AlertEvaluation, kind: Kind, subject: &str, details: &[Occurrence]) {
     if !details.is_empty() {
-        evaluation.say_each(kind, subject, details);
+        evaluation.raise_each(kind, subject, details);
     }
 }
 
 fn unknown(evaluation: &mut AlertEvaluation, kinds: [Kind; 2], subject: &str) {
     for kind in kinds {
-        evaluation.cannot_tell(kind, subject);
+        evaluation.mark_unknown(kind, subject);
     }
 }

@@ -245,7 +245,7 @@ fn agent_condition(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now
             condition("agent", Grade::Bad, format!("no heartbeat from {agent}"))
         }
         None => condition("agent", Grade::Unknown, format!("no heartbeat from {agent} yet")),
-        Some(_) if liveness.hears(agent, now) => {
+        Some(_) if liveness.has_recent_heartbeat(agent, now) => {
             condition("agent", Grade::Good, format!("{agent} is connected"))
         }
         Some(heartbeat) => {

@@ -26,7 +26,9 @@ pub(crate) fn is_overdue(state: &State, operation: &Operation, liveness: &AgentL
     let is_at_work = || {
         let group = operation.group(state);
         liveness.progress_of(operation).is_some()
-            && group.is_ok_and(|group| state.is_steady(&group.name) && liveness.hears(&group.primary, now))
+            && group.is_ok_and(|group| {
+                state.is_steady(&group.name) && liveness.has_recent_heartbeat(&group.primary, now)
+            })
     };
     is_hold_overdue(operation, now) || (is_finish_late(operation, now) && !is_at_work())
 }
@@ -86,7 +88,7 @@ pub(crate) fn stalled<'a>(
         let Some((from, _)) = super::groups(operation).filter(|_| super::is_following(operation)) else {
             continue;
         };
-        let is_live = state.group(from).is_ok_and(|group| liveness.hears(&group.primary, now));
+        let is_live = state.group(from).is_ok_and(|group| liveness.has_recent_heartbeat(&group.primary, now));
         let progress = liveness.progress_of(operation).filter(|_| is_live);
         let may_switch = switch::waits_for_operator(state, operation, now).is_none();
         let what = match progress.and_then(|progress| progress.moving.as_deref()) {

@@ -138,7 +138,7 @@ impl<'a> Survey<'a> {
                 tenant: rows[step.tenant],
                 to: &checked[step.to].group.name,
                 usage,
-                reason: reason(&balances[from], &balances[step.to], step.evens, usage),
+                reason: reason(&balances[from], &balances[step.to], step.balances, usage),
             });
             let source = &mut balances[from].1.after;
             (source.tenants, source.usage) = (source.tenants - 1, source.usage.minus(usage));

@@ -81,7 +81,7 @@ pub type Check<'a> = &'a mut dyn FnMut(usize, usize) -> Result<(), String>;
 pub struct Move {
     pub tenant: usize,
     pub to: usize,
-    pub evens: Measure,
+    pub balances: Measure,
 }
 
 /// Two groups that the plan leaves uneven.
@@ -96,7 +96,7 @@ pub struct Uneven {
 
 /// The result of a search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct SearchResult {
     /// A tenant moves at most once.
     pub moves: Vec<Move>,
     /// The search stopped at `max_moves`.
@@ -106,13 +106,18 @@ pub struct Found {
 }
 
 /// Finds the moves.
-pub fn search(groups: &[Group<'_>], tenants: &[Tenant<'_>], limits: Limits, check: Check<'_>) -> Found {
+pub fn search(
+    groups: &[Group<'_>],
+    tenants: &[Tenant<'_>],
+    limits: Limits,
+    check: Check<'_>,
+) -> SearchResult {
     let mut search = Search::new(groups, tenants, limits, check);
     let mut moves: Vec<Move> = Vec::new();
     let mut steps = 0;
     while let Some(step) = search.next_move() {
         if moves.len() >= limits.max_moves || steps >= limits.max_moves * STEPS_PER_MOVE {
-            return Found { moves, is_limited: true, uneven: Vec::new() };
+            return SearchResult { moves, is_limited: true, uneven: Vec::new() };
         }
         steps += 1;
         search.place(step.tenant, step.to);
@@ -120,7 +125,7 @@ pub fn search(groups: &[Group<'_>], tenants: &[Tenant<'_>], limits: Limits, chec
         moves.extend((step.to != tenants[step.tenant].group).then_some(step));
     }
     moves.retain(|step| !search.undo_if_needless(*step));
-    Found { moves, is_limited: false, uneven: search.uneven() }
+    SearchResult { moves, is_limited: false, uneven: search.uneven() }
 }
 
 impl Usage {
@@ -261,16 +266,16 @@ impl<'a> Search<'a> {
     /// The best move between two groups. Returns `None` if all the allowed moves together would narrow the gap by less
     /// than the tolerance. Without this rule, a group with one huge tenant would lose all its small tenants, for
     /// almost no gain.
-    fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
-        let mut missing = self.tolerated(from, evens);
+    fn best_move(&mut self, from: usize, to: usize, balances: Measure) -> Option<(f64, Move)> {
+        let mut missing = self.tolerated(from, balances);
         let mut best: Option<(f64, Move)> = None;
-        for (tenant, narrows, gain) in self.useful(from, to, evens) {
+        for (tenant, narrows, gain) in self.useful(from, to, balances) {
             let rank = |tenant: usize, gain: f64| (self.tenants[tenant].is_preferred, gain);
             let is_better = best.is_none_or(|(known, step)| rank(tenant, gain) > rank(step.tenant, known));
             if (is_better || missing > 0.0) && self.admit(tenant, to).is_ok() {
                 missing -= narrows;
                 if is_better {
-                    best = Some((gain, Move { tenant, to, evens }));
+                    best = Some((gain, Move { tenant, to, balances }));
                 }
             }
         }

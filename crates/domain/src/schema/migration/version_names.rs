@@ -13,7 +13,7 @@ pub type Version<'a> = (&'a str, &'a str);
 
 /// The result of looking up a version from the text that a user entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct VersionMatch {
     /// The version's position in the channel's list, counted from 1. Position 0 is the empty database.
     pub number: u32,
     /// Whether the text was read as a position in the list.
@@ -24,7 +24,7 @@ pub struct Found {
 }
 
 /// Finds the version that `text` refers to. `channel` is used only in the error message.
-pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found, String> {
+pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<VersionMatch, String> {
     let (text, newest) = (text.trim(), versions.len() as u32);
     let matching = |test: &dyn Fn(&str) -> bool| -> Vec<u32> {
         let fits = |(name, path): &Version<'_>| test(name) || test(path) || test(file_name(path));
@@ -41,7 +41,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
         false => text,
     };
     if let Some(number) = digits.parse::<u32>().ok().filter(|number| *number <= newest) {
-        return Ok(Found {
+        return Ok(VersionMatch {
             number,
             is_by_place: true,
             other: by_number.first().copied().filter(|_| !by_number.contains(&number)),
@@ -57,7 +57,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
     ];
     let name = |number: u32| versions.get((number as usize).wrapping_sub(1)).map_or("0", |one| one.0);
     match candidates.iter().find(|found| !found.is_empty()).map(Vec::as_slice) {
-        Some(&[number]) => Ok(Found { number, is_by_place: false, other: None }),
+        Some(&[number]) => Ok(VersionMatch { number, is_by_place: false, other: None }),
         Some(&[first, second, ..]) => Err(format!(
             "{text} could be {} or {} of channel {channel}; give the whole name",
             name(first),
@@ -137,7 +137,7 @@ mod tests {
         let paths: Vec<String> = names.split(' ').map(|name| format!("sql/{name}.sql")).collect();
         let versions: Vec<Version<'_>> = names.split(' ').zip(paths.iter().map(String::as_str)).collect();
         match find("app", &versions, text) {
-            Ok(Found { number, other: Some(other), .. }) => format!("place {number}, or {other}"),
+            Ok(VersionMatch { number, other: Some(other), .. }) => format!("place {number}, or {other}"),
             Ok(found) if found.is_by_place => format!("place {}", found.number),
             Ok(found) => found.number.to_string(),
             Err(why) => why,

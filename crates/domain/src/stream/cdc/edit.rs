@@ -48,7 +48,7 @@ pub struct Edits {
     pub refused: Option<(u64, String)>,
     /// Earlier rules, oldest first. They are kept while a sink may still hold rows that were selected or masked by
     /// those rules.
-    pub earlier: Vec<Earlier>,
+    pub earlier: Vec<ReplacedDefinition>,
 }
 
 /// An edit that takes effect only after the agents have checked it.
@@ -62,7 +62,7 @@ pub struct Proposal {
 /// Tables and masking rules that an edit has replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Earlier {
+pub struct ReplacedDefinition {
     pub replaced_by: u64,
     pub tables: Vec<String>,
     #[serde(with = "serde_bytes")]
@@ -80,7 +80,7 @@ impl Edits {
     }
 
     /// The earlier rules that this stream still needs, because its sink may hold rows that were sent using those rules.
-    pub fn earlier_of(&self, stream: &Stream) -> impl Iterator<Item = &Earlier> {
+    pub fn earlier_of(&self, stream: &Stream) -> impl Iterator<Item = &ReplacedDefinition> {
         let since = stream.outdated_by;
         let all = self.earlier.iter();
         all.filter(move |earlier| since != 0 && earlier.replaced_by >= since)
@@ -232,7 +232,11 @@ fn take_effect(state: &mut State, Proposal { number, spec }: Proposal) {
         has_new_rules = !old.has_rules_of(&definition.spec);
         if has_new_rules {
             edits.in_force = number;
-            edits.earlier.push(Earlier { replaced_by: number, tables: old.tables, mask: old.mask });
+            edits.earlier.push(ReplacedDefinition {
+                replaced_by: number,
+                tables: old.tables,
+                mask: old.mask,
+            });
         }
     });
     cdc.edit_streams(

@@ -65,12 +65,13 @@ pub struct Update {
     pub stream: StreamId,
     /// The update is ignored unless the stream is still in this generation.
     pub generation: u64,
-    pub news: News,
+    #[serde(rename = "news")]
+    pub body: ReportBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum News {
+pub enum ReportBody {
     Accepted,
     Refused(String),
     Gap(String),
@@ -109,54 +110,54 @@ pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) ->
         if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
             // List the position before the updates about edits. An edit must not be recorded as applied without the
             // position at which the sink had stored the edit's rows.
-            all.extend(news(state, stream, seen, now));
-            let of_edits = news_of_edits(state, stream, seen, &mut examined);
-            all.extend(of_edits.into_iter().map(|news| (news, true)));
+            all.extend(unrecorded(state, stream, seen, now));
+            let of_edits = unrecorded_edits(state, stream, seen, &mut examined);
+            all.extend(of_edits.into_iter().map(|body| (body, true)));
         }
         if seen.ended && is_ended(state, agent, id, seen.generation) {
-            all.push((News::Ended, true));
+            all.push((ReportBody::Ended, true));
         }
-        for (news, is_urgent) in all {
+        for (body, is_urgent) in all {
             is_due |= is_urgent;
-            updates.push(Update { stream: id.clone(), generation: seen.generation, news });
+            updates.push(Update { stream: id.clone(), generation: seen.generation, body });
         }
     }
     is_due.then(|| Report { agent: agent.clone(), updates })
 }
 
 /// Returns the part of a report that is not yet in the state, and whether that part must be committed now.
-fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(News, bool)> {
+fn unrecorded(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(ReportBody, bool)> {
     if seen.phase == Phase::Refused && !state.cdc.definitions.get(&stream.definition)?.accepted {
-        return Some((News::Refused(seen.error.clone()), true));
+        return Some((ReportBody::Refused(seen.error.clone()), true));
     }
     if !seen.gap.is_empty() {
-        return Some((News::Gap(seen.gap.clone()), true));
+        return Some((ReportBody::Gap(seen.gap.clone()), true));
     }
     let Some(position) = seen.position.filter(|position| advances(stream, *position)) else {
         let has_passed = seen.accepted
             || matches!(seen.phase, Phase::AwaitingRestart | Phase::Snapshot | Phase::Streaming);
-        return (has_passed && !stream.accepted).then_some((News::Accepted, true));
+        return (has_passed && !stream.accepted).then_some((ReportBody::Accepted, true));
     };
     let is_urgent = stream.position.is_none_or(|stored| {
         position.epoch != stored.epoch || now.millis_since(stream.position_time) >= POSITION_EVERY_MS
     });
-    Some((News::Position(position), is_urgent))
+    Some((ReportBody::Position(position), is_urgent))
 }
 
 /// Returns a report's updates about edits. `examined` holds the definitions for which `edit::is_checked` has already
 /// been called, so that it is called only once for each definition.
-fn news_of_edits<'a>(
+fn unrecorded_edits<'a>(
     state: &State,
     stream: &'a Stream,
     seen: &Observed,
     examined: &mut BTreeSet<&'a StreamId>,
-) -> Vec<News> {
+) -> Vec<ReportBody> {
     let Some(definition) = state.cdc.definitions.get(&stream.definition) else {
         return Vec::new();
     };
     let (edits, mut all) = (&definition.edits, Vec::new());
     if stream.outdated_by != 0 && seen.applied_edit == edits.in_force {
-        all.push(News::Applied(seen.applied_edit));
+        all.push(ReportBody::Applied(seen.applied_edit));
     }
     let proposal = edits.pending();
     // A proposal takes effect only when a check is committed. But the last missing check can also become unnecessary,
@@ -165,7 +166,7 @@ fn news_of_edits<'a>(
         || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
     if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {
         let error = seen.proposal_error.clone();
-        all.push(News::Checked { proposal, error });
+        all.push(ReportBody::Checked { proposal, error });
     }
     all
 }
@@ -181,15 +182,17 @@ fn advances(stream: &Stream, position: Position) -> bool {
 impl Report {
     pub(super) fn summary(&self) -> String {
         let parts = self.updates.iter().map(|update| {
-            let what = match &update.news {
-                News::Accepted => "accepted".to_owned(),
-                News::Refused(_) => "refused".to_owned(),
-                News::Gap(_) => format!("gap after generation {}", update.generation),
-                News::Position(position) => format!("at {}", Lsn(position.lsn)),
-                News::Applied(edit) => format!("applied edit {edit}"),
-                News::Checked { proposal, error } if error.is_empty() => format!("accepted edit {proposal}"),
-                News::Checked { proposal, .. } => format!("refused edit {proposal}"),
-                News::Ended => "sent its last event".to_owned(),
+            let what = match &update.body {
+                ReportBody::Accepted => "accepted".to_owned(),
+                ReportBody::Refused(_) => "refused".to_owned(),
+                ReportBody::Gap(_) => format!("gap after generation {}", update.generation),
+                ReportBody::Position(position) => format!("at {}", Lsn(position.lsn)),
+                ReportBody::Applied(edit) => format!("applied edit {edit}"),
+                ReportBody::Checked { proposal, error } if error.is_empty() => {
+                    format!("accepted edit {proposal}")
+                }
+                ReportBody::Checked { proposal, .. } => format!("refused edit {proposal}"),
+                ReportBody::Ended => "sent its last event".to_owned(),
             };
             format!("{} {what}", update.stream)
         });
@@ -201,16 +204,18 @@ pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
     let before = state.cdc.clone();
     let mut checked = BTreeSet::new();
     for update in report.updates {
-        if update.news == News::Ended && is_ended(state, &report.agent, &update.stream, update.generation) {
+        if update.body == ReportBody::Ended
+            && is_ended(state, &report.agent, &update.stream, update.generation)
+        {
             state.cdc.ended.remove(&update.stream);
         }
         let stream = run_by(state, &report.agent, &update.stream);
         if let Some(stream) = stream.filter(|stream| stream.generation == update.generation).cloned() {
-            if let News::Checked { proposal, error } = &update.news {
+            if let ReportBody::Checked { proposal, error } = &update.body {
                 edit::record_check(state, &stream, *proposal, error);
                 checked.insert(stream.definition);
             } else {
-                record(state, at, stream, update.news);
+                record(state, at, stream, update.body);
             }
         }
     }
@@ -224,13 +229,13 @@ pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
     }
 }
 
-fn record(state: &mut State, at: Stamp, mut stream: Stream, news: News) {
+fn record(state: &mut State, at: Stamp, mut stream: Stream, body: ReportBody) {
     let cdc = &mut state.cdc;
     let Some(definition) = cdc.definitions.get_mut(&stream.definition) else {
         return;
     };
-    match news {
-        News::Refused(why) if !definition.accepted => {
+    match body {
+        ReportBody::Refused(why) if !definition.accepted => {
             cdc.remove_definition(&stream.definition);
             cdc.refused.push(Refused { id: stream.definition, tenant: stream.tenant, why });
             if cdc.refused.len() > REFUSED_MAX {
@@ -238,14 +243,18 @@ fn record(state: &mut State, at: Stamp, mut stream: Stream, news: News) {
             }
             return;
         }
-        News::Gap(why) => stream.begin_generation(&why),
-        News::Position(position) if advances(&stream, position) => {
+        ReportBody::Gap(why) => stream.begin_generation(&why),
+        ReportBody::Position(position) if advances(&stream, position) => {
             (stream.position, stream.position_time) = (Some(position), at);
             stream.accepted = true;
         }
-        News::Accepted => stream.accepted = true,
-        News::Applied(edit) if edit == definition.edits.in_force => stream.outdated_by = 0,
-        News::Refused(_) | News::Position(_) | News::Applied(_) | News::Checked { .. } | News::Ended => {}
+        ReportBody::Accepted => stream.accepted = true,
+        ReportBody::Applied(edit) if edit == definition.edits.in_force => stream.outdated_by = 0,
+        ReportBody::Refused(_)
+        | ReportBody::Position(_)
+        | ReportBody::Applied(_)
+        | ReportBody::Checked { .. }
+        | ReportBody::Ended => {}
     }
     if stream.accepted && !definition.accepted {
         Arc::make_mut(definition).accepted = true;

@@ -12,16 +12,16 @@ use crate::machine::state::State;
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
 
-type Found = Vec<(EventType, Data)>;
+type DetectedEvents = Vec<(EventType, Data)>;
 
 /// Appends the events of one change to the event log. Called before the state's revision is incremented.
 pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
     if state.webhooks.is_empty() {
         return;
     }
-    let mut found = Found::new();
+    let mut found = DetectedEvents::new();
     let mut migrating = state.webhooks.migrating.clone();
-    let mut deleted = Found::new();
+    let mut deleted = DetectedEvents::new();
     for item in before.tenants.diff(&state.tenants) {
         match item {
             DiffItem::Update { old: (_, old), new: (id, new) } => {
@@ -92,7 +92,7 @@ fn describe(state: &State, tenant: &Tenant) -> Data {
     }
 }
 
-fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new: &Tenant) {
+fn of_tenant(found: &mut DetectedEvents, before: &State, state: &State, old: &Tenant, new: &Tenant) {
     if is_new(before, old) {
         return;
     }
@@ -142,7 +142,7 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
 
 /// Adds the events for an operation whose status has changed.
 fn of_operation(
-    found: &mut Found,
+    found: &mut DetectedEvents,
     state: &State,
     old: &Operation,
     new: &Operation,

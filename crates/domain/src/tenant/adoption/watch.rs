@@ -28,7 +28,7 @@ impl Sighting {
 }
 
 /// Why these logins of one tenant may still be in use, and how long it takes to know. `None` if they are unused.
-pub fn doubt(logins: &[Sighting], now: Stamp) -> Option<String> {
+pub fn why_maybe_in_use(logins: &[Sighting], now: Stamp) -> Option<String> {
     let in_use: Vec<&str> =
         logins.iter().filter(|one| one.is_in_use(now)).map(|one| one.role.as_str()).collect();
     let longest =
@@ -52,7 +52,7 @@ pub fn doubt(logins: &[Sighting], now: Stamp) -> Option<String> {
 /// The consequence of sealing a tenant. `logins` is an error if the agent did not answer.
 pub fn consequence(slug: &str, logins: Result<&[Sighting], &str>, now: Stamp) -> Option<Consequence> {
     let why = match logins {
-        Ok(logins) => doubt(logins, now)?,
+        Ok(logins) => why_maybe_in_use(logins, now)?,
         Err(why) => format!("the old logins were not checked: {why}"),
     };
     Some(Kind::OldLoginInUse.because(format!("{slug}: {why}")))
@@ -82,7 +82,7 @@ mod tests {
             (None, ago(900), ago(120), Some(("too short", "3 min 0 s"))),
         ] {
             let login = Sighting { role: "app".to_owned(), last_seen, watch_start, last_unknown };
-            match (doubt(&[login], NOW), expected) {
+            match (why_maybe_in_use(&[login], NOW), expected) {
                 (Some(text), Some((why, left))) => {
                     assert!(text.contains(why) && text.contains(left), "{text}")
                 }

@@ -145,7 +145,7 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
     let mut operation = known.clone();
     if operation.status == operation::Status::Queued {
         operation.steps.retain(|step| step.goal != Goal::DrainClients);
-        return Ok(Some(operation::hurry(state, at, operation)));
+        return Ok(Some(operation::make_urgent(state, at, operation)));
     }
     let drain = operation.steps.iter().position(|s| s.goal == Goal::DrainClients);
     let (Kind::Rotate, operation::Status::Running, Some(drain)) = (operation.kind, operation.status, drain)

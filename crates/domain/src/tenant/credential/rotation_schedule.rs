@@ -28,10 +28,15 @@ const UNUSED_DIVISOR: u64 = 20;
 /// An agent looks at the sessions three times in this period.
 const UNUSED_MS_MIN: u64 = 15_000;
 
-/// The active tenants whose credential is older than the schedule allows, oldest first. `census` must have been
-/// computed from `state`. If `census` shows that no credential is overdue, the tenants are not scanned.
-pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
-    if every_ms == 0 || !census.has_credential_aged(now, every_ms) {
+/// The active tenants whose credential is older than the schedule allows, oldest first. `tenant_counts` must have been
+/// computed from `state`. If `tenant_counts` shows that no credential is overdue, the tenants are not scanned.
+pub fn overdue<'a>(
+    state: &'a State,
+    tenant_counts: &TenantCounts,
+    now: Stamp,
+    every_ms: u64,
+) -> Vec<&'a Tenant> {
+    if every_ms == 0 || !tenant_counts.has_credential_aged(now, every_ms) {
         return Vec::new();
     }
     let tenants = state.tenants.values().map(AsRef::as_ref);
@@ -47,7 +52,7 @@ pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms
 /// Only tenants whose agent is reachable are included.
 pub fn due(
     state: &State,
-    census: &TenantCounts,
+    tenant_counts: &TenantCounts,
     liveness: &AgentLiveness,
     reports: &Reports,
     now: Stamp,
@@ -56,7 +61,7 @@ pub fn due(
     let exposed = &state.readers.exposed;
     let mut wanted: Vec<&Tenant> = exposed.iter().filter_map(|id| state.tenant(id).ok()).collect();
     wanted.retain(|tenant| tenant.status == Status::Active);
-    let overdue = overdue(state, census, now, schedule.every_ms).into_iter();
+    let overdue = overdue(state, tenant_counts, now, schedule.every_ms).into_iter();
     let unused_ms = (schedule.every_ms / UNUSED_DIVISOR).max(UNUSED_MS_MIN);
     let waits = |tenant: &Tenant| is_saved_and_used(state, reports, tenant, now, unused_ms);
     wanted.extend(overdue.filter(|tenant| !exposed.contains(&tenant.id) && !waits(tenant)));

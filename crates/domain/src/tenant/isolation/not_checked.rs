@@ -11,7 +11,7 @@ use crate::values::Name;
 pub const SEES_TLS: &str = "sees_tls";
 
 /// The extra access that is needed to check a rule, in addition to the catalogs that every account can read.
-enum Need {
+enum RequiredAccess {
     /// The server's files and settings, which an agent can read only in a Reeve-managed group.
     Host,
     Capability(&'static str),
@@ -19,19 +19,19 @@ enum Need {
 
 /// The rules whose checks need extra access. Each entry has the rule, the access, and the message to show if the
 /// access is missing.
-const NEEDS: [(Rule, Need, &str); 4] = [
+const NEEDS: [(Rule, RequiredAccess, &str); 4] = [
     (
         Rule::Clear,
-        Need::Capability(SEES_TLS),
+        RequiredAccess::Capability(SEES_TLS),
         "TLS ends at a proxy, so PostgreSQL cannot show which sessions use it",
     ),
-    (Rule::Hba, Need::Host, "pg_hba.conf is the provider's"),
+    (Rule::Hba, RequiredAccess::Host, "pg_hba.conf is the provider's"),
     (
         Rule::Password,
-        Need::Capability("read_verifiers"),
+        RequiredAccess::Capability("read_verifiers"),
         "the account cannot read passwords (read_verifiers); login probes find a wrong one",
     ),
-    (Rule::Setting, Need::Host, "the server's settings are the provider's"),
+    (Rule::Setting, RequiredAccess::Host, "the server's settings are the provider's"),
 ];
 
 /// A rule that is not checked, and why.
@@ -50,8 +50,8 @@ impl fmt::Display for NotChecked {
 /// The rules that are not checked on an external server. `has` tests for a capability by its name.
 pub fn not_checked_with(has: impl Fn(&str) -> bool) -> Vec<NotChecked> {
     let unmet = NEEDS.iter().filter(|(_, need, _)| match need {
-        Need::Host => true,
-        Need::Capability(name) => !has(name),
+        RequiredAccess::Host => true,
+        RequiredAccess::Capability(name) => !has(name),
     });
     unmet.map(|&(rule, _, reason)| NotChecked { rule, reason }).collect()
 }

@@ -5,9 +5,9 @@
 
 pub mod arrival;
 pub mod extras;
-pub mod meaning;
 pub mod registered;
 pub mod route;
+pub mod semantics;
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ pub struct Profile {
     pub comment: Option<String>,
     pub connection_limit: i32,
     pub settings: Vec<Setting>,
-    /// The values of the [`meaning::COMPARED`] settings that sessions get from the server, wholly or in part.
+    /// The values of the [`semantics::COMPARED`] settings that sessions get from the server, wholly or in part.
     #[serde(default)]
     pub inherited: DatabaseSettings,
     /// The database was adopted, so its settings take precedence over the registry's.
@@ -84,7 +84,7 @@ impl Profile {
 
     /// Whether the database's own value of a setting leaves nothing to the server.
     pub fn decides(&self, name: &str) -> bool {
-        self.own(name).is_some_and(|value| meaning::is_whole(name, value))
+        self.own(name).is_some_and(|value| semantics::is_whole(name, value))
     }
 
     /// The format of `money` values in a dump of the database.
@@ -95,7 +95,7 @@ impl Profile {
     /// Why the time zone may change on another server, although its name stays.
     pub fn zone_obstacle(&self) -> Option<String> {
         let zone = self.own("timezone").or(self.inherited.get("timezone").map(String::as_str))?;
-        meaning::is_zone_of_machine(zone).then(|| {
+        semantics::is_zone_of_machine(zone).then(|| {
             "the time zone may change, because 'localtime' is each machine's own; name the zone with \
              --database-setting timezone=ZONE, in `reeve tenant set` or in the import"
                 .to_owned()
@@ -106,7 +106,7 @@ impl Profile {
     pub fn with_registered(mut self, registered: &DatabaseSettings) -> Profile {
         for (name, value) in registered {
             let stays =
-                self.own(name).is_some_and(|own| self.is_adopted || meaning::completes(name, own, value));
+                self.own(name).is_some_and(|own| self.is_adopted || semantics::completes(name, own, value));
             if !stays {
                 self.settings.retain(|one| one.role.is_some() || !one.name.eq_ignore_ascii_case(name));
                 self.settings.push(Setting::of_database(name, value));

@@ -81,7 +81,7 @@ pub fn add_to_log(world: &mut TestCluster) {
         decide(2, true),
     ];
     for command in commands().into_iter().map(|(_, command)| command).chain(refused) {
-        world.say(command);
+        world.propose(command);
     }
 }
 
@@ -96,7 +96,7 @@ fn hospital() -> TestCluster {
 }
 
 fn by(world: &mut TestCluster, who: &str, command: Command) -> Result<(), String> {
-    let outcome = world.say_as(Actor::Principal(who.into()), command).outcome;
+    let outcome = world.propose_as(Actor::Principal(who.into()), command).outcome;
     outcome.map(drop).map_err(|refusal| refusal.to_string())
 }
 
@@ -191,8 +191,8 @@ fn a_policy_change_invalidates_pending_commands_only_if_a_person_sent_them() {
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());
     let of_agent = world.entry(Actor::Principal("spiffe://hospital/agent/vn-1".into()), None, fence.clone());
     let of_controller = world.entry(Actor::Controller, None, fence);
-    assert!(world.say(apply_policy("p", "text")).record.is_some());
-    assert!(world.say(apply_policy("p", "text")).record.is_none());
+    assert!(world.propose(apply_policy("p", "text")).record.is_some());
+    assert!(world.propose(apply_policy("p", "text")).record.is_none());
     assert_eq!(world.run(of_person).outcome, Err(Refusal::PolicyChanged));
     assert!(world.run(of_agent).outcome.is_ok() && world.run(of_controller).outcome.is_ok());
 }
@@ -214,7 +214,7 @@ fn policies_are_bounded() {
 #[test]
 fn a_deleted_tenant_keeps_its_attributes() {
     let mut world = hospital();
-    world.say(apply_policy("p", "text"));
+    world.propose(apply_policy("p", "text"));
     let id = TenantId::from_random(1);
     let before = Resource::of_id(&world.state, &id);
     world.delete(9, "cho-ray", "cho-ray").outcome.unwrap();
@@ -230,7 +230,7 @@ fn a_deleted_tenant_keeps_its_attributes() {
 fn an_admin_recovered_with_the_root_key_may_change_policies_for_an_hour() {
     const EVE: &str = "spiffe://hospital/person/eve";
     let mut world = hospital();
-    world.say(apply_policy("p", "text"));
+    world.propose(apply_policy("p", "text"));
     let now = Stamp(world.now);
     assert!(is_last_resort(&world.state, ADMIN, now) && !is_last_resort(&world.state, BOB, now));
     world.mint("0000000000e0", Role::Admin, "eve", None);

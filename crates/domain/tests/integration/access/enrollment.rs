@@ -55,7 +55,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn enrolls(world: &mut TestCluster, command: Command) -> bool {
-    match world.say_as(Actor::Joiner, command).outcome {
+    match world.propose_as(Actor::Joiner, command).outcome {
         Ok(_) => true,
         Err(Refusal::TokenInvalid) => false,
         Err(other) => panic!("{other}"),
@@ -65,9 +65,9 @@ fn enrolls(world: &mut TestCluster, command: Command) -> bool {
 #[test]
 fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     let mut world = crate::backup::fixture::cluster();
-    world.say(create(1, &[], None)).outcome.unwrap();
+    world.propose(create(1, &[], None)).outcome.unwrap();
     let principal = world.state.principals[PODS].clone();
-    world.say(create(2, &[], Some("ehr"))).outcome.unwrap();
+    world.propose(create(2, &[], Some("ehr"))).outcome.unwrap();
     for (command, is_accepted) in [
         (enroll(1, 1, None), true),
         (enroll(1, 1, None), true),
@@ -78,15 +78,15 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     ] {
         assert_eq!(enrolls(&mut world, command.clone()), is_accepted, "{command:?}");
     }
-    world.say(revoke(1)).outcome.unwrap();
+    world.propose(revoke(1)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(1, 1, None)));
     assert_eq!(
         world.state.principals[PODS], principal,
         "the principal must stay unchanged, or its calls in progress would be refused"
     );
 
-    world.say(Command::RevokePrincipal { principal: PODS.into() }).outcome.unwrap();
-    world.say(create(3, &[], None)).outcome.unwrap();
+    world.propose(Command::RevokePrincipal { principal: PODS.into() }).outcome.unwrap();
+    world.propose(create(3, &[], None)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(2, 2, Some("ehr"))));
     assert!(enrolls(&mut world, enroll(3, 3, None)));
     assert!(
@@ -98,13 +98,13 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
 #[test]
 fn a_new_token_cannot_reuse_a_name_to_give_it_access_to_more_tenants() {
     let mut world = crate::backup::fixture::cluster();
-    world.say(create(1, &[1], None)).outcome.unwrap();
+    world.propose(create(1, &[1], None)).outcome.unwrap();
     for tenants in [&[][..], &[2], &[1, 2]] {
-        let refusal = world.say(create(2, tenants, None)).outcome.unwrap_err();
+        let refusal = world.propose(create(2, tenants, None)).outcome.unwrap_err();
         assert!(refusal.to_string().contains("choose another name"), "{refusal}");
     }
     world.mint("00000000ffff", Role::Service, "pods", None).outcome.unwrap();
     let refusal = world.redeem("00000000ffff", 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap_err();
     assert!(refusal.to_string().contains("choose another name"), "{refusal}");
-    world.say(create(2, &[1], None)).outcome.unwrap();
+    world.propose(create(2, &[1], None)).outcome.unwrap();
 }

@@ -79,7 +79,7 @@ pub fn add_to_log(world: &mut TestCluster) {
         // Skip `Identity.parent`. It would be refused with an error that State never stores, and the log must contain
         // only refusals that State stores.
         if what != "Identity.parent" {
-            world.say(command);
+            world.propose(command);
         }
     }
 }
@@ -89,7 +89,7 @@ fn run(world: &mut TestCluster, actor: &str, command: IdentityCommand) -> Result
         "" => Actor::Joiner,
         id => Actor::Principal(id.to_owned()),
     };
-    world.say_as(actor, Command::Identity(command)).outcome.map(drop)
+    world.propose_as(actor, Command::Identity(command)).outcome.map(drop)
 }
 
 fn is_open(world: &TestCluster, kind: Kind, secret: u8) -> bool {
@@ -98,7 +98,7 @@ fn is_open(world: &TestCluster, kind: Kind, secret: u8) -> bool {
 
 fn revoke(world: &mut TestCluster, id: &str) -> Result<(), Refusal> {
     let command = Command::RevokePrincipal { principal: id.into() };
-    world.say(command).outcome.map(drop)
+    world.propose(command).outcome.map(drop)
 }
 
 fn enroll_bob(world: &mut TestCluster, token: &str) {

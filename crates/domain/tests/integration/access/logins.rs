@@ -44,7 +44,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     for mut member in members.collect::<Vec<_>>() {
         member.facts.steps.insert(database_login::CAPABILITY.to_owned());
         let (agent, facts) = (member.name, member.facts);
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
 }
 
@@ -56,7 +56,7 @@ fn world() -> TestCluster {
 }
 
 fn as_service(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
-    world.say_as(Actor::Principal(SERVICE.into()), command).outcome.map(drop)
+    world.propose_as(Actor::Principal(SERVICE.into()), command).outcome.map(drop)
 }
 
 fn open(state: &State, group: &str, now: u64) -> usize {
@@ -84,39 +84,39 @@ pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     let served: Vec<_> = world.state.tenants.keys().cloned().collect();
     for (number, tenant) in (10..).zip(served) {
-        world.say(create(Create { tenant, ..order(number, DAY) }));
+        world.propose(create(Create { tenant, ..order(number, DAY) }));
     }
     assert!(!world.state.logins.is_empty());
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
 #[test]
 fn a_login_is_refused_if_it_exceeds_a_limit_or_a_precondition_is_not_met() {
-    assert_refused(cluster().say(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
+    assert_refused(cluster().propose(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
     let mut world = world();
-    assert_refused(world.say(create(order(1, DAY + 1))).outcome, "24 hours");
-    assert_refused(world.say(create(order(1, 999))).outcome, "1 second");
+    assert_refused(world.propose(create(order(1, DAY + 1))).outcome, "24 hours");
+    assert_refused(world.propose(create(order(1, 999))).outcome, "1 second");
     assert_refused(as_service(&mut world, create(order(1, 31 * DAY))), "30 days");
     as_service(&mut world, create(order(1, 30 * DAY))).unwrap();
-    assert_refused(world.say(create(order(1, HOUR))).outcome, "exists already");
+    assert_refused(world.propose(create(order(1, HOUR))).outcome, "exists already");
     for number in 0..database_login::PER_TENANT_MAX as u64 {
-        world.say(create(order(100 + number, HOUR))).outcome.unwrap();
+        world.propose(create(order(100 + number, HOUR))).outcome.unwrap();
     }
-    assert_refused(world.say(create(order(2, HOUR))).outcome, "db-login revoke");
+    assert_refused(world.propose(create(order(2, HOUR))).outcome, "db-login revoke");
     as_service(&mut world, create(order(2, HOUR))).unwrap();
     world.now += 2 * HOUR;
-    world.say(create(order(3, HOUR))).outcome.unwrap();
+    world.propose(create(order(3, HOUR))).outcome.unwrap();
     assert_eq!(world.state.logins.len(), 2, "expired logins are removed");
 
-    world.say(Command::FenceGroup { group: name("vn-1") });
-    assert_refused(world.say(create(order(4, HOUR))).outcome, "fenced");
+    world.propose(Command::FenceGroup { group: name("vn-1") });
+    assert_refused(world.propose(create(order(4, HOUR))).outcome, "fenced");
     let (tenant, etag) = (tenant(1), String::new());
-    world.say(Command::SuspendTenant { tenant, etag }).outcome.unwrap();
-    assert_refused(world.say(create(order(4, HOUR))).outcome, "is suspended");
+    world.propose(Command::SuspendTenant { tenant, etag }).outcome.unwrap();
+    assert_refused(world.propose(create(order(4, HOUR))).outcome, "is suspended");
     world.state.cluster.version = version::RELEASE_0_1;
-    assert_refused(world.say(create(order(4, HOUR))).outcome, "needs cluster version 10");
+    assert_refused(world.propose(create(order(4, HOUR))).outcome, "needs cluster version 10");
 }
 
 #[test]
@@ -190,13 +190,13 @@ fn a_login_is_reported_only_by_the_tenants_primary_and_released_only_by_its_owne
         as_service(&mut world, create(order(number, HOUR))).unwrap();
     }
     for (agent, is_recorded) in [("eu-1", false), ("nobody", false), ("vn-1", true), ("vn-1", false)] {
-        assert_eq!(world.say(report(agent, 1, Status::Ready)).record.is_some(), is_recorded, "{agent}");
+        assert_eq!(world.propose(report(agent, 1, Status::Ready)).record.is_some(), is_recorded, "{agent}");
     }
     let release = Command::Login(LoginCommand::Release { login: id(1) });
-    assert_refused(world.say(release.clone()).outcome, "not an open login");
+    assert_refused(world.propose(release.clone()).outcome, "not an open login");
     as_service(&mut world, release).unwrap();
     let revoke = |number| Command::Login(LoginCommand::Revoke { tenant: tenant(number), login: id(2) });
-    assert_refused(world.say(revoke(2)).outcome, "not an open login");
-    world.say(revoke(1)).outcome.unwrap();
+    assert_refused(world.propose(revoke(2)).outcome, "not an open login");
+    world.propose(revoke(1)).outcome.unwrap();
     assert!(world.state.logins.is_empty());
 }

@@ -67,7 +67,7 @@ fn cluster_after(commands: impl IntoIterator<Item = Command>) -> TestCluster {
     let mut world = TestCluster::with_regions(&[]);
     world.state.cluster.version = version::RELEASE_0_3;
     for command in commands {
-        world.say(command).outcome.unwrap();
+        world.propose(command).outcome.unwrap();
     }
     world
 }
@@ -92,20 +92,23 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
                 let third = "spiffe://hospital/person/third".to_owned();
                 world.state.identities.email_setters.insert(ADMIN.into(), [third].into());
             } else if expected == "entered the address" {
-                world.say_as(Actor::Principal(approver.into()), describe_admin(other)).outcome.unwrap();
+                world.propose_as(Actor::Principal(approver.into()), describe_admin(other)).outcome.unwrap();
             }
-            world.say_as(Actor::Principal(requester.into()), of_approvals("Policy.request")).outcome.unwrap();
+            world
+                .propose_as(Actor::Principal(requester.into()), of_approvals("Policy.request"))
+                .outcome
+                .unwrap();
             let mut approve = of_approvals("Policy.decide");
             if let Command::Policy(PolicyCommand::Decide(decision)) = &mut approve {
                 decision.approve = true;
             }
-            let outcome = world.say_as(Actor::Principal(approver.into()), approve).outcome;
+            let outcome = world.propose_as(Actor::Principal(approver.into()), approve).outcome;
             assert!(format!("{outcome:?}").contains(expected), "{expected}: {outcome:?}");
             if outcome.is_ok() && approver == VERA {
                 let refusal = Withdraw::all(&world.state, VERA, "left".into(), true);
-                world.say(Command::Identity(IdentityCommand::Withdraw(refusal)));
+                world.propose(Command::Identity(IdentityCommand::Withdraw(refusal)));
                 assert!(world.state.identities.refused.contains_key(VERA));
-                world.say(sign_in(3, own));
+                world.propose(sign_in(3, own));
                 assert!(world.state.identities.refused.is_empty());
                 let given = world.state.policies.approvals.values().next().unwrap();
                 assert_eq!(given.status, approval::Status::Expired);
@@ -128,7 +131,7 @@ fn a_logout_ends_only_the_matching_sessions_that_began_before_it() {
         let logout =
             Logout { subject: subject.map(|byte| [byte; 32]), sid: sid.map(|byte| [byte; 32]), issued_s };
         for withdrawal in logout.withdrawals(&world.state) {
-            world.say(Command::Identity(IdentityCommand::Withdraw(withdrawal)));
+            world.propose(Command::Identity(IdentityCommand::Withdraw(withdrawal)));
         }
         let stored = &world.state.identities;
         let open: Vec<u8> = stored.sessions.values().map(|open| open.secret_hash[0]).collect();
@@ -141,12 +144,12 @@ fn a_logout_ends_only_the_matching_sessions_that_began_before_it() {
 fn a_new_refresh_token_is_stored_even_if_the_session_was_not_confirmed() {
     let mut world = cluster_after([sign_in(1, "")]);
     world.now += 60_000;
-    world.say(refresh(false));
+    world.propose(refresh(false));
     let due = |world: &TestCluster| {
         let first = provider_session::due(&world.state, 60_000, Stamp(world.now)).next();
         first.and_then(|(.., remote)| remote.refresh_token.clone())
     };
     assert_eq!(due(&world), Some(sealed("second")));
-    world.say(refresh(true));
+    world.propose(refresh(true));
     assert_eq!(due(&world), None);
 }

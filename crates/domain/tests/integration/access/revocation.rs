@@ -21,7 +21,7 @@ fn id(short: &str) -> String {
 }
 
 fn by(world: &mut TestCluster, actor: &str, command: Command) {
-    world.say_as(Actor::Principal(id(actor)), command).outcome.unwrap();
+    world.propose_as(Actor::Principal(id(actor)), command).outcome.unwrap();
 }
 
 /// Creates a join token, and returns its id.
@@ -106,9 +106,9 @@ fn consequences(plan: &Plan) -> Vec<Kind> {
 
 /// The tenants whose password would be rotated now, although scheduled rotation is off.
 fn rotated(world: &TestCluster) -> Vec<TenantId> {
-    let (census, liveness) = (TenantCounts::of(&world.state), world.liveness_of(&["vn-1", "eu-1"]));
+    let (tenant_counts, liveness) = (TenantCounts::of(&world.state), world.liveness_of(&["vn-1", "eu-1"]));
     let schedule = Schedule { every_ms: 0, at_once_max: 4 };
-    due(&world.state, &census, &liveness, &Default::default(), Stamp(world.now), schedule)
+    due(&world.state, &tenant_counts, &liveness, &Default::default(), Stamp(world.now), schedule)
 }
 
 /// A cluster with three tenants, in which Ann has invited the admin Vera.
@@ -181,7 +181,7 @@ fn services_in_use_and_invited_people_are_consequences_unless_they_are_handed_ov
 
     let to = |owner: &str| Revoke { owner: id(owner), ..order("person/vera", &["person/bob", "svc/ehr"]) };
     for wrong in [to("person/vera"), to("svc/ehr"), order("person/vera", &["svc/typo"])] {
-        assert!(matches!(world.say(command(wrong)).outcome, Err(Refusal::BadField { .. })));
+        assert!(matches!(world.propose(command(wrong)).outcome, Err(Refusal::BadField { .. })));
     }
     let plan = revoke(&mut world, "person/ann", to("person/cam"));
     assert!(plan.ended.is_empty() && plan.remaining.len() == 2, "{plan:?}");
@@ -242,7 +242,7 @@ fn the_caller_and_the_last_admin_stay() {
         let plan = revoke(&mut world, actor, order("person/ann", &[]));
         assert_eq!(revoked(&world), ["person/ann"]);
         assert_eq!(plan.remaining[0].id, id("person/vera"));
-        let last = world.say_as(Actor::Principal(id("person/vera")), command(order("person/vera", &[])));
+        let last = world.propose_as(Actor::Principal(id("person/vera")), command(order("person/vera", &[])));
         assert_eq!(last.outcome, Err(Refusal::LastAdmin(id("person/vera"))));
     }
 }
@@ -252,7 +252,7 @@ fn reusing_a_tokens_name_does_not_change_who_owns_what_it_enrolled() {
     let mut world = with_vera();
     create_token(&mut world, "person/vera", "script");
     enroll(&mut world, "token/script", Role::Service, "lab");
-    world.say(Command::RevokePrincipal { principal: id("token/script") }).outcome.unwrap();
+    world.propose(Command::RevokePrincipal { principal: id("token/script") }).outcome.unwrap();
     create_token(&mut world, "person/ann", "script");
     revoke(&mut world, "person/ann", order("person/vera", &[]));
     assert_eq!(revoked(&world), ["person/vera", "svc/lab"]);
@@ -266,10 +266,10 @@ fn a_revocation_from_an_earlier_release_is_completed_as_far_as_the_records_go() 
     world.state.cluster.version = RELEASE_0_4;
     enroll(&mut world, "person/vera", Role::Service, "vera-sql");
     read_password(&mut world, "svc/vera-sql", false);
-    world.say(Command::RevokePrincipal { principal: id("person/vera") }).outcome.unwrap();
+    world.propose(Command::RevokePrincipal { principal: id("person/vera") }).outcome.unwrap();
     let known = [(NodeId(1), Versions::KNOWN)].into();
     world
-        .say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
+        .propose_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
         .outcome
         .unwrap();
 

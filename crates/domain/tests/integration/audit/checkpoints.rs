@@ -44,7 +44,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 /// Sends a command, and returns whether it made an audit record.
 fn send(world: &mut TestCluster, command: CheckpointCommand) -> Result<bool, Refusal> {
-    let applied = world.say(Command::Checkpoint(command));
+    let applied = world.propose(Command::Checkpoint(command));
     applied.outcome.map(|_| applied.record.is_some())
 }
 
@@ -75,7 +75,7 @@ fn only_a_fleet_that_has_changed_gets_checkpoints() {
     write(&mut world, 1);
     assert_eq!(world.state.checkpoints.lock(), Lock::Locked);
     assert_eq!(after(&mut world, 30 * DAY), (false, false));
-    world.witness(&tenant(1));
+    world.audit(&tenant(1));
     assert_eq!(after(&mut world, 0), (true, true));
 
     world.state.cluster.version = 9;

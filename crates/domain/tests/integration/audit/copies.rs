@@ -30,7 +30,7 @@ fn with_copy(original: &str) -> TestCluster {
     let mut world = cluster();
     world.backup(add_store(original, original)).unwrap();
     world.backup(backup::Command::AddStore(copy("far", original, original))).unwrap();
-    world.say(Command::AuditStore(AuditStoreCommand::Use(UsedStore::of(
+    world.propose(Command::AuditStore(AuditStoreCommand::Use(UsedStore::of(
         &world.state.backup_stores[&name(original)],
     ))));
     world
@@ -45,15 +45,15 @@ fn a_copy_is_behind_until_it_has_the_audit_records() {
     };
     assert_eq!(version::since(&copied(Coverage::Partial, None)), version::RELEASE_0_5);
     assert_eq!(status(&world), (true, false));
-    world.say(copied(Coverage::Partial, None));
+    world.propose(copied(Coverage::Partial, None));
     world.now += LAG_MAX_MS + 1_000;
     assert_eq!(status(&world), (true, true));
-    world.say(copied(Coverage::Complete, None));
+    world.propose(copied(Coverage::Complete, None));
     assert_eq!(status(&world), (false, false));
-    world.say(copied(Coverage::Complete, Some("the original is down")));
+    world.propose(copied(Coverage::Complete, Some("the original is down")));
     assert_eq!(status(&world), (false, true));
     let stores = Settings { clear_region: Some(name("vn")), ..Settings::default() };
-    world.say(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
+    world.propose(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
         retention_days: None,
         every_ms: None,
         stores,
@@ -68,15 +68,15 @@ fn a_copy_replaces_an_audit_store_which_is_forgotten_only_if_the_copy_has_everyt
     {
         let mut world = with_copy("vn");
         let stores = Settings { regional_store: Some(name("vn")), ..Settings::default() };
-        world.say(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
+        world.propose(Command::Checkpoint(checkpoint::CheckpointCommand::Configure {
             retention_days: None,
             every_ms: None,
             stores,
         }));
-        world.say(Command::AuditStore(AuditStoreCommand::UseRegional(
+        world.propose(Command::AuditStore(AuditStoreCommand::UseRegional(
             world.state.audit_store.used[0].clone(),
         )));
-        world.say(copied(coverage, None));
+        world.propose(copied(coverage, None));
         let remove = store::Remove { name: name("vn"), force: true, holds_registry_backups: false };
         world.backup(backup::Command::RemoveStore(remove)).unwrap();
 

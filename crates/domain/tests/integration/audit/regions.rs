@@ -24,7 +24,7 @@ fn configure(stores: Settings) -> Command {
 
 fn assign(world: &mut TestCluster, store: &str) -> Result<(), Refusal> {
     let settings = Settings { regional_store: Some(name(store)), ..Settings::default() };
-    world.say(configure(settings)).outcome.map(drop)
+    world.propose(configure(settings)).outcome.map(drop)
 }
 
 fn used(store: &str) -> UsedStore {
@@ -40,7 +40,7 @@ fn chosen(world: &TestCluster, region: &str) -> Result<Option<Name>, String> {
 fn with_fleet_store_in_eu() -> TestCluster {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
-    world.say(Command::AuditStore(AuditStoreCommand::Use(used("eu"))));
+    world.propose(Command::AuditStore(AuditStoreCommand::Use(used("eu"))));
     world
 }
 
@@ -79,10 +79,10 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     world.now += HOUR;
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
     let raise = Command::RaiseVersion(RaiseVersion { to: version::RELEASE_0_5, known });
-    world.say_as(Actor::Controller, raise).outcome.unwrap();
+    world.propose_as(Actor::Controller, raise).outcome.unwrap();
     assert_refused(assign(&mut world, "us"), "there is no store us");
     assign(&mut world, "vn").unwrap();
-    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
+    world.propose(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
@@ -102,7 +102,7 @@ fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_r
     // A store with the same name and folder in another region does not replace the removed one.
     world.backup(backup::Command::AddStore(folder_store("vn", "eu"))).unwrap();
     assert!(chosen(&world, "vn").is_err());
-    world.say(configure(Settings { clear_region: Some(name("vn")), ..Settings::default() }));
+    world.propose(configure(Settings { clear_region: Some(name("vn")), ..Settings::default() }));
     assert_eq!(chosen(&world, "vn"), Ok(None));
 }
 
@@ -111,7 +111,7 @@ fn records_stay_in_their_region_by_default() {
     let mut world = with_fleet_store_in_eu();
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     world.now += HOUR;
-    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
+    world.propose(Command::AuditStore(AuditStoreCommand::UseRegional(used("vn"))));
     // The tenant is older than its region's assignment, but none of its records has gone to `eu`.
     expect(&world, "residency", Outcome::Passed, "locations are in allowed regions");
 
@@ -121,7 +121,7 @@ fn records_stay_in_their_region_by_default() {
     let remove = store::Remove { name: name("vn"), force: true, holds_registry_backups: false };
     world.backup(backup::Command::RemoveStore(remove)).unwrap();
     assert_eq!(chosen(&world, "vn"), Ok(Some(name("second"))));
-    world.say(Command::AuditStore(AuditStoreCommand::UseRegional(used("second"))));
+    world.propose(Command::AuditStore(AuditStoreCommand::UseRegional(used("second"))));
     assert_eq!(regional::present(&world.state).collect::<Vec<_>>(), [(&name("vn"), &used("second"))]);
 }
 
@@ -136,7 +136,7 @@ fn a_region_without_a_store_keeps_its_records_until_an_admin_lets_them_leave() {
     assert_eq!(regional::consequence_of_clearing(&world.state, &vn, ""), None);
     let leaves = regional::consequence_of_clearing(&world.state, &eu, "").unwrap().description;
     assert!(leaves.ends_with("store vn in region vn, which is not allowed for 1 tenant"), "{leaves}");
-    world.say(configure(Settings { clear_region: Some(eu), ..Settings::default() })).outcome.unwrap();
+    world.propose(configure(Settings { clear_region: Some(eu), ..Settings::default() })).outcome.unwrap();
     assert_eq!(may_store(&world), Ok(()));
     world.backup(add_store("eu", "eu")).unwrap();
     assert_eq!(chosen(&world, "eu"), Ok(None));
@@ -182,7 +182,7 @@ fn damage_to_an_audit_store_raises_an_alert_until_it_is_repaired_or_accepted() {
         (verified(&[], None), [false, false], Outcome::Passed),
         (verified(&["a"], Some("down")), [true, true], Outcome::Failed),
     ] {
-        world.say(command.clone()).outcome.unwrap();
+        world.propose(command.clone()).outcome.unwrap();
         assert_eq!(alerts(&world), expected, "{command:?}");
         assert_eq!(is_due(&world, HOUR), expected != [false, false], "{command:?}");
         check(&world, "audit_verification", outcome, "");

@@ -48,7 +48,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn add_to_log(world: &mut TestCluster) {
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
@@ -58,11 +58,11 @@ fn heads_and_positions_only_advance() {
     add_to_log(&mut world);
     let revision = world.state.revision;
     add_to_log(&mut world);
-    world.say(heads(4));
-    world.say(forwarded(2, 3));
+    world.propose(heads(4));
+    world.propose(forwarded(2, 3));
     assert_eq!(world.state.revision, revision);
-    world.say(heads(6));
-    world.say(forwarded(2, 6));
+    world.propose(heads(6));
+    world.propose(forwarded(2, 6));
     let known = &world.state.audit_store;
     assert_eq!(known.members[&name("vn-1")].entry, 6);
     assert_eq!((known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]), (3, 6));
@@ -78,7 +78,7 @@ fn the_configured_store_is_preferred_then_the_store_in_use_then_the_oldest_store
         |world: &TestCluster, setting| choose(&world.state, setting).map(|store| store.name.to_string());
     assert_eq!(chosen(&world, "").unwrap(), "vn");
     assert!(chosen(&world, "us").unwrap_err().contains("audit.store"));
-    world.say(use_store("eu"));
+    world.propose(use_store("eu"));
     assert_eq!([chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()], ["eu", "vn"]);
 }
 
@@ -110,7 +110,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(reports::CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts }));
+    world.propose(Command::ReportMember(ReportMember { agent, facts }));
     world.now += 100_000;
     let now = Stamp(world.now);
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
@@ -143,7 +143,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
         assert_eq!(raised(&world, &reports, &["vn-1"]), expected);
     }
     assert_eq!(raised(&world, &Reports::default(), &[]), "", "a silent agent raises only AgentSilent");
-    world.say(broken());
+    world.propose(broken());
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
     let caveats =

@@ -3,7 +3,7 @@
 
 use reeve_domain::backup::restore::{Point, window};
 use reeve_domain::backup::wal_archive::bases::{self, Base, Job, Outcome, Request};
-use reeve_domain::backup::wal_archive::{self, Archive, News, Report, drill};
+use reeve_domain::backup::wal_archive::{self, Archive, Report, ReportBody, drill};
 use reeve_domain::backup::{self, policy};
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::monitoring::alert::Kind;
@@ -18,8 +18,8 @@ fn archive(world: &TestCluster) -> &Archive {
     &wal_archive::of(&world.state, &name("vn-1"))[0]
 }
 
-fn news(world: &TestCluster, news: bases::Report) -> Report {
-    Report { news: News::Bases(Box::new(news)), ..report(world, "vn-1", &[]) }
+fn news(world: &TestCluster, body: bases::Report) -> Report {
+    Report { body: ReportBody::Bases(Box::new(body)), ..report(world, "vn-1", &[]) }
 }
 
 /// Reports an archive that is up to date, with these base backups. Each is a label and the time at which it finished.

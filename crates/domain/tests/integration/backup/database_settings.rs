@@ -65,7 +65,7 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 #[test]
@@ -156,11 +156,11 @@ fn large_objects_stay_allowed_on_a_channel_and_need_an_upgraded_agent() {
 
     let create = Command::CreateTenant(world.order(1, "hue", "vn", None));
     assert_refused(
-        world.say(create.clone()).outcome,
+        world.propose(create.clone()).outcome,
         "too old for a database with settings or large objects",
     );
     upgrade(&mut world, "vn-1");
-    world.say(create).outcome.unwrap();
+    world.propose(create).outcome.unwrap();
 }
 
 #[test]
@@ -172,9 +172,9 @@ fn channel_settings_survive_later_pushes_and_need_an_upgraded_agent() {
     assert!(!world.push("a", push_of("a")).unwrap().changed);
 
     let create = Command::CreateTenant(world.order(1, "hue", "vn", None));
-    assert_refused(world.say(create.clone()).outcome, "too old for a database with settings");
+    assert_refused(world.propose(create.clone()).outcome, "too old for a database with settings");
     upgrade(&mut world, "vn-1");
-    world.say(create).outcome.unwrap();
+    world.propose(create).outcome.unwrap();
 
     let moved = world.push("a", with_channel_settings(&[], "app.other")).unwrap_err();
     assert!(moved.to_string().contains("because tenant hue uses the channel"), "{moved}");

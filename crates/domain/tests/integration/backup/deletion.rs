@@ -42,7 +42,7 @@ fn a_tenant_that_was_suspended_is_undeleted_as_suspended() {
         let mut world = cluster();
         world.back_up(1);
         let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-        world.say(suspend).outcome.unwrap();
+        world.propose(suspend).outcome.unwrap();
         delete(&mut world, 1, skip_backup);
         let undelete = world.start_undelete(1, 7).unwrap();
         assert_eq!(world.finish(&undelete), Status::Done);
@@ -53,7 +53,7 @@ fn a_tenant_that_was_suspended_is_undeleted_as_suspended() {
 #[test]
 fn a_tenant_stays_as_it_was_if_its_final_backup_fails() {
     let mut world = cluster();
-    world.say(Command::SuspendTenant { tenant: tenant(2), etag: String::new() });
+    world.propose(Command::SuspendTenant { tenant: tenant(2), etag: String::new() });
     for (number, status) in [(1, Active), (2, Suspended)] {
         let operation = world.start_delete(number, false).unwrap();
         assert_eq!(world.state.tenants[&tenant(number)].status, Deleting);

@@ -19,7 +19,7 @@ fn announce(world: &mut TestCluster, agent: &str, capability: &str) {
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     facts.steps.insert(capability.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> backup::Command {
@@ -65,7 +65,7 @@ fn a_restore_records_the_schema_versions_that_were_applied_after_a_gap() {
         let operation = world.start_restore(1, Point::Latest).unwrap();
         if !expected.is_empty() {
             let report = loaded_with_gap(&world, &operation);
-            world.say(report).outcome.unwrap();
+            world.propose(report).outcome.unwrap();
         }
         world.finish(&operation);
         assert_eq!(world.state.migrations.later(&tenant(1)), expected);
@@ -82,7 +82,7 @@ fn accepting_differences_needs_an_agent_that_supports_it() {
     announce_capability(&mut world, "vn-1");
     let operation = world.start(accepting).unwrap();
     let report = loaded_with_difference(&world, &operation);
-    world.say(report).outcome.unwrap();
+    world.propose(report).outcome.unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
         panic!("not a restore");
     };

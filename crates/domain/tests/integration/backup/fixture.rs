@@ -50,7 +50,7 @@ pub fn announce(world: &mut TestCluster, agent: &str) {
     facts.steps.insert(backup::store::check::CAPABILITY.to_owned());
     facts.steps.insert(backup::store::encryption::CAPABILITY.to_owned());
     facts.steps.insert(backup::wal_archive::bases::CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 pub fn folder_store(store: &str, region: &str) -> store::Add {
@@ -90,7 +90,7 @@ pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, expected: 
 impl TestCluster {
     /// Sends a backup command or a relocation command.
     pub fn backup(&mut self, command: impl Into<Command>) -> Result<(), Refusal> {
-        self.say(command.into()).outcome.map(drop)
+        self.propose(command.into()).outcome.map(drop)
     }
 
     /// Builds a command from a new operation id, and sends it.
@@ -195,7 +195,7 @@ impl TestCluster {
             skip_backup,
             skip_drill,
         };
-        self.say(Command::DeleteTenant(command)).outcome.map(|_| operation)
+        self.propose(Command::DeleteTenant(command)).outcome.map(|_| operation)
     }
 
     pub fn start_undelete(&mut self, former: u64, new: u64) -> Result<OperationId, Refusal> {
@@ -286,14 +286,14 @@ impl TestCluster {
     pub fn run_until(&mut self, operation: &OperationId, goal: Goal) {
         while !self.op(operation).is_running(goal) {
             let report = self.step_report(operation, Outcome::Done).unwrap();
-            self.say_report(report).outcome.unwrap();
+            self.propose_report(report).outcome.unwrap();
         }
     }
 
     /// Reports success for every remaining step, including undo steps.
     pub fn finish(&mut self, operation: &OperationId) -> Status {
         while let Some(report) = self.step_report(operation, Outcome::Done) {
-            self.say_report(report).outcome.unwrap();
+            self.propose_report(report).outcome.unwrap();
         }
         self.op(operation).status
     }
@@ -303,7 +303,7 @@ impl TestCluster {
         self.run_until(operation, goal);
         let report =
             Report { code: code.to_owned(), ..self.step_report(operation, Outcome::Failed).unwrap() };
-        self.say_report(report).outcome.unwrap();
+        self.propose_report(report).outcome.unwrap();
         assert_eq!(self.finish(operation), Status::Undone);
     }
 
@@ -316,7 +316,7 @@ impl TestCluster {
         let due = self.due();
         let start = |due: schedule::Due| {
             let id = self.next_operation();
-            self.say_as(Actor::Controller, Command::Backup(due.command(id.clone()))).outcome.unwrap();
+            self.propose_as(Actor::Controller, Command::Backup(due.command(id.clone()))).outcome.unwrap();
             id
         };
         due.into_iter().map(start).collect()
@@ -333,7 +333,7 @@ impl TestCluster {
         let inputs = AlertInputs {
             liveness: &self.liveness_of(&AGENTS),
             stats: &Default::default(),
-            census: &TenantCounts::of(&self.state),
+            tenant_counts: &TenantCounts::of(&self.state),
         };
         let evaluation = evaluate(&self.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(self.now));
         let alerts = evaluation.wrong.into_values().filter(|alert| alert.kind == kind);

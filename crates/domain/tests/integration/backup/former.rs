@@ -63,7 +63,7 @@ fn an_abandoned_tenant_can_be_restored_from_the_archive_of_its_lost_group() {
     world.now += HOUR;
     let listed = report(&world, "vn-1", &[(start, start + 1_000)]);
     send(&mut world, listed);
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     let order = |operation| {
         backup::Command::GiveUp(give_up::GiveUp {
             tenant: tenant(1),
@@ -133,7 +133,7 @@ fn a_tenant_created_and_deleted_while_archiving_stalled_is_restorable_unless_wal
         let created = world.state.tenants[&tenant(1)].created.0;
         let before = (created - 2, created - 1);
         let mut stalled = report(&world, "vn-1", &[before]);
-        if let backup::wal_archive::News::Status { error, .. } = &mut stalled.news {
+        if let backup::wal_archive::ReportBody::Status { error, .. } = &mut stalled.body {
             *error = Some("the store is down".to_owned());
         }
         send(&mut world, stalled.clone());

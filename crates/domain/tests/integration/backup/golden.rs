@@ -6,7 +6,7 @@ use reeve_domain::backup::restore::reclaim::Reclaim;
 use reeve_domain::backup::restore::sequences::Sequence;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::retention::{expire, remove};
-use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, Range, ReportBody};
 use reeve_domain::backup::{Command as Backup, export, policy, store, take, verify};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::machine::operation::{Goal, Outcome, StepResult};
@@ -70,7 +70,7 @@ fn wal_report() -> Backup {
             system_identifier: 1,
             epoch: Epoch(0),
         },
-        news: News::Status { contents: Some(contents), error: None },
+        body: ReportBody::Status { contents: Some(contents), error: None },
     })
 }
 
@@ -84,7 +84,7 @@ fn bases_report() -> Backup {
         damaged: labels(),
         damaged_segments: vec!["000000010000000000000005".into()],
     };
-    let news = Report {
+    let body = Report {
         listed: Some(vec![Base { label: "1F".into(), finished: Stamp(100), size_bytes: 1, verified: None }]),
         damaged: labels(),
         created: Some(outcome.clone()),
@@ -93,7 +93,7 @@ fn bases_report() -> Backup {
     let Backup::ReportWalArchive(report) = wal_report() else {
         unreachable!();
     };
-    Backup::ReportWalArchive(wal_archive::Report { news: News::Bases(Box::new(news)), ..report })
+    Backup::ReportWalArchive(wal_archive::Report { body: ReportBody::Bases(Box::new(body)), ..report })
 }
 
 fn archives_copied() -> Backup {

@@ -18,7 +18,7 @@ fn a_backup_runs_together_with_a_scan_but_not_with_a_restore() {
     world.back_up(1);
     let backup = world.start_backup(1).unwrap();
     let scan = world.next_operation();
-    world.say(Command::ScanTenant(Scan {
+    world.propose(Command::ScanTenant(Scan {
         tenant: tenant(1),
         operation: scan.clone(),
         turn: Default::default(),
@@ -96,7 +96,7 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
     assert_eq!(assignee(&world, &done), StepAssignee::Agent(name("vn-3")));
     assert_eq!(world.finish(&done), Status::Done);
     let report = world.step_report(&failed, Outcome::Failed).unwrap();
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(assignee(&world, &failed), StepAssignee::Agent(name("vn-1")));
     assert_eq!(world.finish(&failed), Status::Done);
 
@@ -105,7 +105,7 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
     let cancelled = world.start_backup(1).unwrap();
     assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-3")));
     let report = world.step_report(&cancelled, Outcome::Retry).unwrap();
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-1")));
     assert_eq!(world.finish(&cancelled), Status::Done);
 

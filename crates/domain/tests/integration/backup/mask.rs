@@ -23,7 +23,7 @@ pub fn announce_capability(world: &mut TestCluster, agent: &str) {
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     facts.steps.insert(mask::CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// A masking request with every kind of rule that release 0.2 has.
@@ -248,6 +248,6 @@ fn wal_is_never_replayed_on_the_host_of_a_masked_copy() {
     }
     world.backup(make_copy(1, 7, wal_archive::at(time))).unwrap();
     world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     assert_refused(world.backup(make_copy(1, 8, wal_archive::at(time))), "unmasked rows");
 }

@@ -101,7 +101,7 @@ fn only_changes_that_a_recovery_needs_make_a_backup_due_at_once() {
     }
 
     assert!(!is_urgent(world, scheduled_backup));
-    assert!(!is_urgent(world, |world| drop(world.witness(&tenant(1)))));
+    assert!(!is_urgent(world, |world| drop(world.audit(&tenant(1)))));
     world.now += HOUR;
     assert!(!is_urgent(world, |world| archive(world, &[(1, HOUR)])), "an archive grows");
 }

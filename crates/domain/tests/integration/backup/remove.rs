@@ -54,7 +54,7 @@ fn removing_the_last_backup_of_a_deleted_tenant_needs_a_group_in_the_region_of_t
     world.finish(&delete);
     let last = world.catalog(1).latest().unwrap().at.id.clone();
     assert_refused(world.start_remove(1, &last, false), "is deleted");
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     assert_refused(world.start_remove(1, &last, true), "no group in region vn");
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);

@@ -93,7 +93,7 @@ fn a_swap_whose_outcome_is_unknown_is_never_undone() {
     world.run_until(&operation, Goal::SwapDatabase);
     assert_refused(world.cancel(&operation).outcome, "reeve restore undo");
     while let Some(report) = world.step_report(&operation, Outcome::Retry) {
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     assert_eq!(world.op(&operation).status, Status::Stuck);
     assert_eq!(world.state.tenants[&tenant(1)].status, tenant::Status::Active);
@@ -177,7 +177,7 @@ fn a_tenant_of_a_fenced_group_is_recovered_only_into_an_allowed_region() {
     world.back_up(1);
     let interrupted = world.start_backup(1).unwrap();
     assert_refused(recover(&mut world, 1, "vn-2"), "reeve group fence vn-1");
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     assert_refused(recover(&mut world, 1, "eu-1"), "does not allow");
     assert_refused(recover(&mut world, 2, "vn-2"), "no verified backup");
     let placement = |world: &TestCluster| {

@@ -236,7 +236,7 @@ fn drills_run_oldest_first_and_a_failed_drill_alerts_until_a_later_drill_passes(
     let drill = world.start_due().remove(0);
     world.now += 1_500;
     let loaded = world.step_report(&drill, Outcome::Done).unwrap();
-    world.say_report(loaded);
+    world.propose_report(loaded);
     world.now += 100;
     world.finish(&drill);
     assert_eq!(world.catalog(2).drill.as_ref().unwrap().took_ms, 1_500);

@@ -276,7 +276,7 @@ pub fn backup_in_copy() -> reeve_domain::Command {
 fn a_backup_that_a_restore_wrote_to_the_copy_is_listed_and_loaded_there() {
     let mut world = with_copy();
     let (restore, report) = restore_through_copy(&mut world);
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(world.op(&restore).backups()[0].store, name("far"));
     assert_eq!(world.finish(&restore), operation::Status::Done);
     assert_eq!(world.catalog(1).backups[0].at.store, name("far"));

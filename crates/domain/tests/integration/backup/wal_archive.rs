@@ -2,7 +2,7 @@
 
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Recover, Source, window};
-use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, REFRESH_MS, Range, Report};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, REFRESH_MS, Range, Report, ReportBody};
 use reeve_domain::backup::{self, store};
 use reeve_domain::machine::operation::Task;
 use reeve_domain::monitoring::alert::Kind;
@@ -34,7 +34,7 @@ pub fn report(world: &TestCluster, group: &str, ranges: &[(u64, u64)]) -> Report
     Report {
         agent: name(group),
         archive: wal_archive::wanted(&world.state, &world.state.groups[&name(group)], 42).unwrap(),
-        news: News::Status { contents: Some(contents), error: None },
+        body: ReportBody::Status { contents: Some(contents), error: None },
     }
 }
 
@@ -82,12 +82,12 @@ fn only_times_in_the_window_are_accepted() {
         let tenant = world.state.find_tenant("cho-ray").unwrap();
         reeve_domain::backup::restore::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
     };
-    world.say(crate::group::silence::command(&["vn-1"], &[]));
+    world.propose(crate::group::silence::command(&["vn-1"], &[]));
     assert!(
         !is_open(&world),
         "the restore window must not reach the present while the primary sends no heartbeats"
     );
-    world.say(crate::group::silence::command(&[], &["vn-1"]));
+    world.propose(crate::group::silence::command(&[], &["vn-1"]));
     assert!(is_open(&world));
 
     // Without a newer report, the window ends at the last reported time.
@@ -107,7 +107,7 @@ fn archive_growth_is_committed_rarely_but_an_error_is_committed_at_once() {
     assert!(!wal_archive::is_news(&world.state, &grown, Stamp(world.now)));
     assert!(wal_archive::is_news(&world.state, &grown, Stamp(world.now + REFRESH_MS)));
 
-    let with = |contents, error| Report { news: News::Status { contents, error }, ..grown.clone() };
+    let with = |contents, error| Report { body: ReportBody::Status { contents, error }, ..grown.clone() };
     let gap = Contents { missing: Some("000000010000000000000007".to_owned()), ..Contents::default() };
     for (trouble, kind) in [
         (with(None, Some("the store is down".to_owned())), Kind::WalArchiveStalled),
@@ -125,11 +125,11 @@ fn archive_growth_is_committed_rarely_but_an_error_is_committed_at_once() {
     let other = with(None, Some("the store is down".to_owned()));
     assert!(!wal_archive::is_news(&world.state, &other, Stamp(world.now)));
     assert!(wal_archive::is_news(&world.state, &other, Stamp(world.now + 30_000)));
-    let News::Status { contents, .. } = grown.news.clone() else {
+    let ReportBody::Status { contents, .. } = grown.body.clone() else {
         unreachable!();
     };
     send(&mut world, with(contents, Some("a base backup failed".to_owned())));
-    let News::Status { contents, .. } = report(&world, "vn-1", &[(start, start + 2)]).news else {
+    let ReportBody::Status { contents, .. } = report(&world, "vn-1", &[(start, start + 2)]).body else {
         unreachable!();
     };
     let longer = with(contents, Some("a base backup failed".to_owned()));
@@ -155,7 +155,7 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
     assert_eq!(expired(&world), None);
     world.now += 2 * DAY;
     assert_eq!(expired(&world).as_ref(), Some(&former.archive));
-    let deleted = Report { news: News::Deleted, ..former };
+    let deleted = Report { body: ReportBody::Deleted, ..former };
     send(&mut world, deleted);
     assert_refused(world.start_restore(1, at(start + 5)), "cannot be restored to any time");
 }
@@ -190,7 +190,7 @@ fn a_former_archive_is_read_beyond_its_last_report_until_its_end_is_known() {
     assert_eq!(archive_of(&mut world, &operation).as_ref(), Some(&former.archive));
     assert_eq!(target_of(&mut world, Point::LatestTime), (None, false));
 
-    if let News::Status { contents: Some(contents), .. } = &mut last.news {
+    if let ReportBody::Status { contents: Some(contents), .. } = &mut last.body {
         contents.is_growing = false;
     }
     assert!(wal_archive::is_news(&world.state, &last, Stamp(world.now)));
@@ -209,7 +209,7 @@ fn recovery_from_a_lost_group_uses_the_archive_unless_a_backup_is_newer_or_is_re
     world.back_up(1);
     world.now += HOUR;
     world.back_up(2);
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     for (number, from_backup, is_from_archive) in [(1, false, true), (1, true, false), (2, false, false)] {
         let recover = |operation| {
             backup::Command::Recover(Recover {

@@ -43,7 +43,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn send(world: &mut TestCluster, command: CaCommand) -> Result<(), Refusal> {
-    world.say(Command::Ca(command)).outcome.map(drop)
+    world.propose(Command::Ca(command)).outcome.map(drop)
 }
 
 fn behind(world: &TestCluster) -> Vec<String> {
@@ -51,7 +51,7 @@ fn behind(world: &TestCluster) -> Vec<String> {
 }
 
 fn confirm(world: &mut TestCluster, id: &str, stage: Revision) {
-    let applied = world.say_as(Actor::Principal(id.to_owned()), Command::Ca(CaCommand::Confirm(stage)));
+    let applied = world.propose_as(Actor::Principal(id.to_owned()), Command::Ca(CaCommand::Confirm(stage)));
     applied.outcome.unwrap();
 }
 

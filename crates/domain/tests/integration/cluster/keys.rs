@@ -20,7 +20,7 @@ use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name, sealed};
 
 fn say(world: &mut TestCluster, command: KeysCommand) -> Result<(), Refusal> {
-    world.say(Command::Keys(command)).outcome.map(drop)
+    world.propose(Command::Keys(command)).outcome.map(drop)
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
@@ -28,7 +28,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     for member in members {
         let (agent, mut facts) = (member.name, member.facts);
         facts.steps.insert(keys::CAPABILITY.to_owned());
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
 }
 
@@ -206,7 +206,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     rewrap_world(world, "k2");
     report_stores(world, "vn-1", "");
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
@@ -344,9 +344,9 @@ fn a_key_is_retired_only_when_nothing_needs_it() {
     let mut late = world.order(90, "late", "vn", None);
     late.audit_key = under("k2", &late.audit_key).unwrap();
     retire(&mut world, "k2").unwrap();
-    assert_refused(world.say(Command::CreateTenant(late.clone())).outcome, "k2 was retired");
+    assert_refused(world.propose(Command::CreateTenant(late.clone())).outcome, "k2 was retired");
     activate(&mut world);
-    assert_refused(world.say(Command::CreateTenant(late)).outcome, "k2 was retired");
+    assert_refused(world.propose(Command::CreateTenant(late)).outcome, "k2 was retired");
     assert!(world.create(91, "fresh", "vn", None).outcome.is_ok());
 }
 

@@ -41,12 +41,12 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
         expect: JoinKind::Node,
         external: false,
     };
-    world.say_as(Actor::Joiner, Command::RedeemToken(command))
+    world.propose_as(Actor::Joiner, Command::RedeemToken(command))
 }
 
 fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
     let command = RaiseVersion { to, known: known(of) };
-    world.say_as(Actor::Controller, Command::RaiseVersion(command))
+    world.propose_as(Actor::Controller, Command::RaiseVersion(command))
 }
 
 /// A running node has the tenants' hashes cached, but a node that has just restarted does not. Both nodes must still
@@ -96,7 +96,7 @@ fn the_version_waits_for_every_node_and_rises_to_the_highest_common_version() {
     );
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 10, 11), (3, 8, 9)])),
-        wait(Reason::Apart { needed: 10, known: 9 })
+        wait(Reason::NoCommonVersion { needed: 10, known: 9 })
     );
     let versions = known(&[(1, 8, 9), (2, 8, 11), (3, 8, 10)]);
     assert_eq!(
@@ -158,7 +158,7 @@ fn a_command_of_a_later_version_changes_nothing() {
     let mut world = three();
     let command = configure("vn-1", "work_mem=8MB");
     let before = world.state.clone();
-    let refused = world.say(command.clone());
+    let refused = world.propose(command.clone());
     let why = refused.outcome.unwrap_err().to_string();
     assert!(
         why.contains("UpdateGroupConfig needs cluster version 9") && why.contains("upgrade all nodes"),
@@ -166,7 +166,7 @@ fn a_command_of_a_later_version_changes_nothing() {
     );
     assert_eq!(world.state, before);
     raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
-    assert!(world.say(command).outcome.is_ok());
+    assert!(world.propose(command).outcome.is_ok());
 }
 
 #[test]

@@ -638,20 +638,20 @@ fn updates_are_validated_and_a_revocation_takes_effect() {
         })
     };
     assert!(
-        world.say(update(etag.clone(), 100)).outcome.is_err(),
+        world.propose(update(etag.clone(), 100)).outcome.is_err(),
         "an update with too many labels must fail"
     );
-    assert!(world.say(update(etag.clone(), 2)).outcome.is_ok());
-    assert!(world.say(update(etag, 2)).outcome.is_err(), "an update with a stale etag must fail");
+    assert!(world.propose(update(etag.clone(), 2)).outcome.is_ok());
+    assert!(world.propose(update(etag, 2)).outcome.is_err(), "an update with a stale etag must fail");
     let changed = &world.state.tenants[&tenant];
     assert_eq!((changed.display_name.as_str(), changed.labels.len()), ("Chợ Rẫy", 2));
 
     let region = Region { name: name("eu"), display_name: String::new() };
-    assert!(world.say(Command::CreateRegion(region.clone())).outcome.is_ok());
-    assert!(world.say(Command::CreateRegion(region)).outcome.is_err());
-    assert!(world.say(Command::RemoveNode { node: NodeId(9) }).outcome.is_err());
+    assert!(world.propose(Command::CreateRegion(region.clone())).outcome.is_ok());
+    assert!(world.propose(Command::CreateRegion(region)).outcome.is_err());
+    assert!(world.propose(Command::RemoveNode { node: NodeId(9) }).outcome.is_err());
     assert!(
-        world.say(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(),
+        world.propose(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(),
         "the only node cannot be removed"
     );
 
@@ -660,14 +660,14 @@ fn updates_are_validated_and_a_revocation_takes_effect() {
     world.redeem("00000000000a", 9, 1, JoinKind::ServiceOrPerson);
     let bo = "spiffe://hospital/person/bo";
     let late = world.entry(Actor::Principal(bo.into()), None, Command::FenceGroup { group: name("vn-1") });
-    world.say(Command::RevokePrincipal { principal: bo.into() });
+    world.propose(Command::RevokePrincipal { principal: bo.into() });
     let applied = world.run(late);
     assert_eq!(
         applied.outcome.unwrap_err().to_string(),
         format!("the rights of {bo} have changed; sign in again")
     );
     let stranger = Actor::Principal("spiffe://hospital/person/eve".into());
-    assert!(world.say_as(stranger, Command::FenceGroup { group: name("vn-1") }).outcome.is_err());
+    assert!(world.propose_as(stranger, Command::FenceGroup { group: name("vn-1") }).outcome.is_err());
     let second = world.found(&["us"]);
     assert!(second.outcome.is_err(), "a cluster is bootstrapped only once");
 }

@@ -45,7 +45,7 @@ fn busy() -> State {
     world.ask("r-1", 1, Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() });
     world.ask("r-2", 2, Command::ResumeTenant { tenant: tenant.clone(), etag: String::new() });
     world.ask("r-3", 3, Command::CreateRegion(Region { name: name("eu"), display_name: String::new() }));
-    world.say(Command::FenceGroup { group: name("eu-1") });
+    world.propose(Command::FenceGroup { group: name("eu-1") });
     world.up("vn-1", false);
     world.mint("00000000000b", Role::Node, "node", None);
     let command = RedeemToken {
@@ -60,9 +60,9 @@ fn busy() -> State {
         expect: JoinKind::Node,
         external: false,
     };
-    world.say_as(Actor::Joiner, Command::RedeemToken(command));
+    world.propose_as(Actor::Joiner, Command::RedeemToken(command));
     world.mint("00000000000c", Role::Service, "portal", None);
-    world.witness(&tenant);
+    world.audit(&tenant);
     let grant = |serial: u64| ObservedFinding {
         rule: Rule::Grant,
         tenant: Some(tenant.clone()),
@@ -71,7 +71,7 @@ fn busy() -> State {
     };
     world.find("vn-1", vec![grant(8), grant(9)]);
     world.find("vn-1", vec![grant(9)]);
-    world.say(Command::SetAllowlist(SetAllowlist {
+    world.propose(Command::SetAllowlist(SetAllowlist {
         tenant: tenant.clone(),
         operation: OperationId::from_random(6),
         etag: String::new(),
@@ -82,7 +82,7 @@ fn busy() -> State {
     for (token, who) in [("00000000000d", "lab"), ("00000000000e", "desk")] {
         world.mint(token, Role::Service, who, None);
         world.redeem(token, 9, 1, JoinKind::ServiceOrPerson);
-        world.say_as(
+        world.propose_as(
             Actor::Principal(format!("spiffe://hospital/svc/{who}")),
             Command::ReadCredential(CredentialRead {
                 tenant: tenant.clone(),
@@ -96,7 +96,7 @@ fn busy() -> State {
     for serial in [7, 8] {
         let credential = &world.state.tenants[&tenant].credential;
         let (slot, version) = (credential.active.other(), credential.version + 1);
-        world.say(Command::RotateCredential(Rotate {
+        world.propose(Command::RotateCredential(Rotate {
             tenant: tenant.clone(),
             operation: OperationId::from_random(serial),
             etag: String::new(),
@@ -112,7 +112,7 @@ fn busy() -> State {
         world.report(&OperationId::from_random(serial), Outcome::Done);
         if serial == 7 {
             world.report(&OperationId::from_random(serial), Outcome::Done);
-            world.say_as(
+            world.propose_as(
                 Actor::Principal("spiffe://hospital/svc/lab".into()),
                 Command::ReadCredential(CredentialRead {
                     tenant: tenant.clone(),
@@ -123,18 +123,18 @@ fn busy() -> State {
             );
         }
     }
-    world.say(Command::SetOperationLimits(SetLimits {
+    world.propose(Command::SetOperationLimits(SetLimits {
         limits: Limits { per_server: 4, per_region: 32 },
         instead_of: None,
     }));
-    world.say(Command::ScanTenant(Scan {
+    world.propose(Command::ScanTenant(Scan {
         tenant: tenant.clone(),
         operation: OperationId::from_random(9),
         turn: SchedulingOptions { queue: true, priority: Priority::Urgent },
     }));
     let change =
         ReadinessChange { tenant: tenant.clone(), cause: Some(Cause::LoginRefused), detail: "28P01".into() };
-    world.say(Command::ReportReadiness(ReportReadiness {
+    world.propose(Command::ReportReadiness(ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
         changes: vec![change],
@@ -149,16 +149,16 @@ fn busy() -> State {
         detail: "of group vn-1".into(),
     };
     let report = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
-    world.say_as(Actor::Controller, Command::ReportAlerts(report));
-    world.say(Command::AcknowledgeAlert(alert::Acknowledge {
+    world.propose_as(Actor::Controller, Command::ReportAlerts(report));
+    world.propose(Command::AcknowledgeAlert(alert::Acknowledge {
         alert: raised.id(),
         note: "on my way".into(),
         undo: false,
     }));
     let through = world.state.revision;
-    world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
+    world.propose_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
-    world.say_as(Actor::Controller, Command::ReportAlerts(over));
+    world.propose_as(Actor::Controller, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
     // Clear these fields, because the golden files are older than they are. The log in `replay.rs` covers them.
     world.state.identities = Default::default();
@@ -310,7 +310,7 @@ fn a_state_with_certificate_expiries_is_read_as_it_was_written() {
 fn a_state_with_settings_and_locales_is_read_as_it_was_written() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_config("vn-1", &[]);
-    world.say(fixture::config::configure("vn-1", "work_mem=8MB"));
+    world.propose(fixture::config::configure("vn-1", "work_mem=8MB"));
     world.create_with_locale(1, "vi-VN").outcome.unwrap();
     let state = gold::kept("state.v9/group_config", &world.state);
     assert_eq!(state.group_configs, world.state.group_configs);
@@ -322,8 +322,8 @@ fn a_state_with_standbys_is_read_as_it_was_written() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     world.advance(elect());
     world.promote();
-    world.say(manage(Action::Reinit(name("vn-1"))));
-    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    world.propose(manage(Action::Reinit(name("vn-1"))));
+    world.propose(manage(Action::Pause { duration_ms: 60_000 }));
     world.advance(elect());
     let state = gold::kept("state.v9/replication", &world.state);
     assert_eq!(state.replication, world.state.replication);
@@ -335,7 +335,7 @@ fn a_state_with_a_short_lease_and_an_unconfirmed_admission_is_read_as_it_was_wri
     world.create(1, "cho-ray", "vn", None);
     world.finish(&world.operation(1));
     world.announce_current_agents();
-    world.say(manage(Action::SetLease { length_ms: 1_000 }));
+    world.propose(manage(Action::SetLease { length_ms: 1_000 }));
     world.suspend_and_resume(1);
     world.advance(elect());
     world.promote();

@@ -49,7 +49,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&restore);
     differences::announce_capability(world, "eu-1");
     let accepting = world.start(|operation| differences::restore_accepting(90, "lyon", operation)).unwrap();
-    world.say(differences::loaded_with_difference(world, &accepting)).outcome.unwrap();
+    world.propose(differences::loaded_with_difference(world, &accepting)).outcome.unwrap();
     world.finish(&accepting);
     mask::announce_capability(world, "eu-1");
     world.backup(mask::make_copy(90, 88, Point::Latest)).unwrap();

@@ -22,10 +22,10 @@ pub fn founded() -> TestCluster {
     };
     let (newest, mut world) = (Versions::KNOWN.max, TestCluster { now: 1_000, ..TestCluster::default() });
     let found = BootstrapCluster { version: newest - 1, ..found };
-    world.say_as(Actor::FirstNode, Command::Bootstrap(found));
+    world.propose_as(Actor::FirstNode, Command::Bootstrap(found));
     for to in [newest, newest + 1] {
         let known = BTreeMap::from([(NodeId(1), Versions { min: 1, max: newest })]);
-        world.say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to, known }));
+        world.propose_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to, known }));
     }
     world
 }
@@ -38,11 +38,11 @@ pub fn joins(world: &mut TestCluster) {
         world.up(&agent, true);
     }
     for region in ["eu", "us"] {
-        world.say(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
+        world.propose(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
     }
     // Both removals are refused: node 1 is the only node, and node 9 does not exist.
     for node in [1, 9] {
-        world.say(Command::RemoveNode { node: NodeId(node) });
+        world.propose(Command::RemoveNode { node: NodeId(node) });
     }
     let node = |world: &mut TestCluster, token: &str, node: Option<NodeAddresses>| {
         world.mint(token, Role::Node, "node", None);
@@ -54,14 +54,14 @@ pub fn joins(world: &mut TestCluster) {
             expect: JoinKind::Node,
             external: false,
         };
-        world.say_as(Actor::Joiner, Command::RedeemToken(command));
+        world.propose_as(Actor::Joiner, Command::RedeemToken(command));
     };
     let at =
         |known| Some(NodeAddresses { api: "127.0.0.1:7410".into(), peer: "127.0.0.1:7411".into(), known });
     node(world, "0000000000b1", None);
     node(world, "0000000000b2", at(Versions { min: 1, max: 1 }));
     node(world, "0000000000b3", at(Versions::KNOWN));
-    world.say(Command::RemoveNode { node: NodeId(2) });
+    world.propose(Command::RemoveNode { node: NodeId(2) });
 
     // A token can be redeemed by only one client, and only before it expires.
     let mint = |change: &dyn Fn(&mut MintToken)| {
@@ -80,12 +80,12 @@ pub fn joins(world: &mut TestCluster) {
         change(&mut command);
         Command::MintToken(command)
     };
-    world.say(mint(&|command| command.ttl_ms = 0));
-    world.say(mint(&|command| command.role = Role::Agent));
-    world.say(mint(&|command| command.region = Some(name("mars"))));
-    world.say(mint(&|command| command.tenants = BTreeSet::from([tenant(99)])));
-    world.say(mint(&|_| {}));
-    world.say(mint(&|command| command.secret_hash = [8; 32]));
+    world.propose(mint(&|command| command.ttl_ms = 0));
+    world.propose(mint(&|command| command.role = Role::Agent));
+    world.propose(mint(&|command| command.region = Some(name("mars"))));
+    world.propose(mint(&|command| command.tenants = BTreeSet::from([tenant(99)])));
+    world.propose(mint(&|_| {}));
+    world.propose(mint(&|command| command.secret_hash = [8; 32]));
     for (secret, csr) in [(8, 1), (9, 1), (9, 2)] {
         world.redeem("0000000000c1", secret, csr, JoinKind::ServiceOrPerson);
     }
@@ -95,7 +95,7 @@ pub fn joins(world: &mut TestCluster) {
         ("0000000000c4", Role::Agent, "vn-2", Some("vn-1"), JoinKind::Agent),
     ];
     for (id, role, who, group, expect) in odd {
-        world.say(mint(&|command| {
+        world.propose(mint(&|command| {
             (command.id, command.role, command.name) = (TokenId::parse(id).unwrap(), role, name(who));
             command.region = group.map(|_| name("vn"));
             command.group = group.map(name);
@@ -108,12 +108,12 @@ pub fn joins(world: &mut TestCluster) {
     world.mint("0000000000c6", Role::Service, "desk", None);
     world.redeem("0000000000c6", 9, 1, JoinKind::ServiceOrPerson);
     for who in ["spiffe://hospital/svc/desk", "spiffe://hospital/svc/nobody", ADMIN] {
-        world.say(Command::RevokePrincipal { principal: who.into() });
+        world.propose(Command::RevokePrincipal { principal: who.into() });
     }
     let endpoint = Endpoint { network: "default".into(), host: "vn-1.db".into(), port: 5432 };
     for (agent, count) in [("vn-1", 17), ("vn-9", 1)] {
         let facts = Facts { endpoints: vec![endpoint.clone(); count].into(), ..Facts::default() };
         let agent = name(agent);
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
 }

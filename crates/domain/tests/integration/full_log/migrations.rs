@@ -26,14 +26,14 @@ pub fn rollout(world: &mut TestCluster) {
 /// Adds a channel that is migrated by `rollout exec`. Rolls out the channel's first version, and then builds the
 /// template database for its second version.
 pub fn code(world: &mut TestCluster) {
-    world.say(upload("r1"));
+    world.propose(upload("r1"));
     let mut first = exec::order(2, "r1");
     first.start.channel = name("code");
     let first = MigrationCommand::ExecRollout(Box::new(first));
-    world.say(Command::Migration(first)).outcome.unwrap();
+    world.propose(Command::Migration(first)).outcome.unwrap();
     if let MigrationCommand::BuildTemplate(mut next) = exec::build(world, 850, "r2") {
         next.create.channel = name("code");
-        world.say(Command::Migration(MigrationCommand::BuildTemplate(next)));
+        world.propose(Command::Migration(MigrationCommand::BuildTemplate(next)));
     }
     while world.report(&world.operation(850), Outcome::Done).is_some_and(|applied| applied.outcome.is_ok()) {}
 }

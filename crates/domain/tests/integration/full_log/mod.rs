@@ -47,20 +47,20 @@ pub fn entries() -> Vec<Entry> {
     crate::group::usage::add_to_log(&mut world);
     crate::audit::store::add_to_log(&mut world);
     for (_, command) in crate::audit::regions::commands() {
-        world.say(command);
+        world.propose(command);
     }
     crate::access::identity::add_to_log(&mut world);
     crate::access::logins::add_to_log(&mut world);
     for (_, command) in crate::backup::database_settings::commands() {
-        world.say(command);
+        world.propose(command);
     }
     crate::stream::cdc::add_to_log(&mut world);
     crate::access::approvals::add_to_log(&mut world);
     for (_, command) in crate::schema::migrations::histories::commands() {
-        world.say(command);
+        world.propose(command);
     }
     for (_, command) in crate::audit::checkpoints::commands() {
-        world.say(command);
+        world.propose(command);
     }
     crate::cluster::keys::add_to_log(&mut world);
     crate::group::reverted::add_to_log(&mut world);
@@ -102,7 +102,7 @@ fn tenants(world: &mut TestCluster) {
     for change in refused {
         let mut command = world.order(2, "bach-mai", "vn", None);
         change(&mut command);
-        world.say(Command::CreateTenant(command));
+        world.propose(Command::CreateTenant(command));
     }
     // One onboarding succeeds, one fails and is rolled back, and one gets stuck.
     let first = world.report_of(&operation(1), Outcome::Done).unwrap();
@@ -116,7 +116,7 @@ fn tenants(world: &mut TestCluster) {
     for change in odd {
         let mut report = first.clone();
         change(&mut report);
-        world.say_report(report);
+        world.propose_report(report);
     }
     world.timeout(&operation(1));
     world.now += 3_600_000;
@@ -127,8 +127,8 @@ fn tenants(world: &mut TestCluster) {
     while let Some(report) = world.report_of(&operation(1), Outcome::Done) {
         // Send an overlong checksum first. It is refused only for the step that reports a schema.
         let odd = Report { schema_checksum: "x".repeat(129), ..report.clone() };
-        if world.say_report(odd).outcome.is_err() {
-            world.say_report(report);
+        if world.propose_report(odd).outcome.is_err() {
+            world.propose_report(report);
         }
     }
     world.create(2, "bach-mai", "vn", None);
@@ -141,7 +141,7 @@ fn tenants(world: &mut TestCluster) {
     let retry =
         |serial| Command::RetryOperation(Retry { operation: operation(serial), reason: "looked at".into() });
     for serial in [3, 3, 1] {
-        world.say(retry(serial));
+        world.propose(retry(serial));
     }
     done(world, 3);
     for serial in [3, 99] {
@@ -159,11 +159,11 @@ fn tenants(world: &mut TestCluster) {
         })
     };
     for (etag, labels) in [("", 1), ("old", 1), ("", 65)] {
-        world.say(update(etag, labels));
+        world.propose(update(etag, labels));
     }
     for count in [2, 64, 1] {
         let header = |n| reeve_domain::values::Claim::header(&format!("x-tenant: {n}")).unwrap();
-        world.say(Command::UpdateTenant(Update {
+        world.propose(Command::UpdateTenant(Update {
             tenant: tenant(1),
             etag: String::new(),
             display_name: None,
@@ -174,7 +174,7 @@ fn tenants(world: &mut TestCluster) {
     }
     for (serial, suspends) in [(1, false), (1, true), (1, true), (1, false), (99, true)] {
         let (tenant, etag) = (tenant(serial), String::new());
-        world.say(match suspends {
+        world.propose(match suspends {
             true => Command::SuspendTenant { tenant, etag },
             false => Command::ResumeTenant { tenant, etag },
         });
@@ -185,7 +185,7 @@ fn tenants(world: &mut TestCluster) {
 fn queued_operations(world: &mut TestCluster) {
     let limits = |world: &mut TestCluster, per_server, per_region, instead_of| {
         let limits = Limits { per_server, per_region };
-        world.say(Command::SetOperationLimits(SetLimits { limits, instead_of }));
+        world.propose(Command::SetOperationLimits(SetLimits { limits, instead_of }));
     };
     limits(world, 0, 1, None);
     limits(world, 1, 1, Some(Limits { per_server: 3, per_region: 3 }));
@@ -193,17 +193,17 @@ fn queued_operations(world: &mut TestCluster) {
     world.create(10, "da-nang", "vn", None);
     world.create(11, "vinh", "vn", None);
     let begin = |serial| Command::BeginOperation(StartOperation { operation: operation(serial) });
-    world.say_as(Actor::Controller, begin(11));
+    world.propose_as(Actor::Controller, begin(11));
     limits(world, 8, 1, None);
-    world.say_as(Actor::Controller, begin(11));
+    world.propose_as(Actor::Controller, begin(11));
     limits(world, 8, 64, None);
     let scan = |serial, scheduling| {
         Command::ScanTenant(Scan { tenant: tenant(10), operation: operation(serial), turn: scheduling })
     };
-    world.say(scan(20, SchedulingOptions::default()));
-    world.say(scan(10, QUEUED));
+    world.propose(scan(20, SchedulingOptions::default()));
+    world.propose(scan(10, QUEUED));
     for serial in 20..29 {
-        world.say(scan(serial, QUEUED));
+        world.propose(scan(serial, QUEUED));
     }
     done(world, 11);
     // Cancelling the onboarding removes the tenant while its scans are still queued.
@@ -221,9 +221,9 @@ fn queued_operations(world: &mut TestCluster) {
             ends_all: false,
         })
     };
-    world.say(allow(operation(11), 1));
-    world.say(allow(operation(30), 257));
-    world.say(allow(operation(30), 2));
+    world.propose(allow(operation(11), 1));
+    world.propose(allow(operation(30), 257));
+    world.propose(allow(operation(30), 2));
     done(world, 30);
 }
 
@@ -260,39 +260,39 @@ fn credentials(world: &mut TestCluster) {
         })
     };
     for (version, instance) in [(1, "lab-1"), (1, "lab 1"), (7, "lab-1")] {
-        world.say_as(lab(), read(version, instance));
+        world.propose_as(lab(), read(version, instance));
     }
-    world.say(rotate(1, 2, 60_000, false));
-    world.say(rotate(40, 2, 0, false));
-    world.say(rotate(40, 5, 60_000, false));
-    world.say(rotate(40, 2, 60_000, false));
-    world.say(rotate(41, 2, 60_000, false));
+    world.propose(rotate(1, 2, 60_000, false));
+    world.propose(rotate(40, 2, 0, false));
+    world.propose(rotate(40, 5, 60_000, false));
+    world.propose(rotate(40, 2, 60_000, false));
+    world.propose(rotate(41, 2, 60_000, false));
     done(world, 40);
     // The new password is published. The rotation waits for acknowledgements from the holders, which are the clients
     // that have read the old password.
     world.cancel(&operation(40));
     for version in [9, 2] {
-        world.say_as(lab(), acknowledge(version));
+        world.propose_as(lab(), acknowledge(version));
     }
     world.timeout(&operation(40));
     done(world, 40);
     // Rotation 42 times out while waiting for a holder that never acknowledges. Rotation 43 replaces a leaked
     // password, so it does not wait for holders.
-    world.say_as(lab(), read(2, "lab-2"));
-    world.say(rotate(42, 3, 60_000, false));
+    world.propose_as(lab(), read(2, "lab-2"));
+    world.propose(rotate(42, 3, 60_000, false));
     done(world, 42);
     world.now += 60_001;
     world.timeout(&operation(42));
     done(world, 42);
-    world.say(rotate(43, 4, 60_000, true));
+    world.propose(rotate(43, 4, 60_000, true));
     done(world, 43);
     // If a leak is reported while a rotation is waiting for holders, that rotation stops waiting.
-    world.say_as(lab(), read(4, "lab-2"));
-    world.say(rotate(44, 5, 60_000, false));
+    world.propose_as(lab(), read(4, "lab-2"));
+    world.propose(rotate(44, 5, 60_000, false));
     done(world, 44);
-    world.say(rotate(45, 6, 60_000, true));
+    world.propose(rotate(45, 6, 60_000, true));
     done(world, 44);
-    world.witness(&tenant(1));
+    world.audit(&tenant(1));
 }
 
 fn walls(world: &mut TestCluster) {
@@ -304,19 +304,19 @@ fn walls(world: &mut TestCluster) {
     };
     world.find("vn-1", vec![found.clone()]);
     let (id, etag) = (tenant(1), String::new());
-    world.say(Command::SuspendTenant { tenant: id.clone(), etag: etag.clone() });
-    world.say(Command::ResumeTenant { tenant: id, etag });
+    world.propose(Command::SuspendTenant { tenant: id.clone(), etag: etag.clone() });
+    world.propose(Command::ResumeTenant { tenant: id, etag });
     let findings: Vec<_> = world.state.findings.keys().cloned().collect();
     let long = Finding { subject: "x".repeat(2_000), ..found };
     for (opened, closed) in [(vec![], findings), (vec![long], vec![])] {
         let agent = name("eu-1");
-        world.say(Command::ReportFindings(ReportFindings { agent, opened, closed }));
+        world.propose(Command::ReportFindings(ReportFindings { agent, opened, closed }));
     }
     world.find("vn-1", vec![]);
     for (agent, epoch) in [("vn-1", 1), ("vn-1", 7), ("vn-9", 1)] {
         let change =
             ReadinessChange { tenant: tenant(11), cause: Some(Cause::LoginRefused), detail: "28P01".into() };
-        world.say(Command::ReportReadiness(ReportReadiness {
+        world.propose(Command::ReportReadiness(ReportReadiness {
             agent: name(agent),
             epoch: Epoch(epoch),
             changes: vec![change],
@@ -340,18 +340,18 @@ fn alerts(world: &mut TestCluster) {
         let (note, undo) = (note.into(), false);
         Command::AcknowledgeAlert(alert::Acknowledge { alert, note, undo })
     };
-    world.say_as(Actor::Controller, report(vec![raised], vec![]));
-    world.say(acknowledge(id.clone(), "on my way"));
-    world.say(acknowledge(id.clone(), "two\nlines"));
-    world.say(acknowledge(id.clone(), &"x".repeat(201)));
-    world.say(acknowledge(AlertId::from_random(9), ""));
-    world.say_as(Actor::Controller, report(vec![], vec![id.clone()]));
-    world.say(acknowledge(id, "too late"));
+    world.propose_as(Actor::Controller, report(vec![raised], vec![]));
+    world.propose(acknowledge(id.clone(), "on my way"));
+    world.propose(acknowledge(id.clone(), "two\nlines"));
+    world.propose(acknowledge(id.clone(), &"x".repeat(201)));
+    world.propose(acknowledge(AlertId::from_random(9), ""));
+    world.propose_as(Actor::Controller, report(vec![], vec![id.clone()]));
+    world.propose(acknowledge(id, "too late"));
     for _ in 0..2 {
-        world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
+        world.propose(Command::TestAlert(TestAlert { note: "drill".into() }));
     }
     for through in [world.state.revision, Revision(1_000_000)] {
-        world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
+        world.propose_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     }
 }
 
@@ -359,7 +359,7 @@ fn schemas(world: &mut TestCluster) {
     let shop = |versions| Push { channel: name("shop"), seeds: Some(migrations("s")), ..push_of(versions) };
     let create = |world: &mut TestCluster, serial: u64, channel, target| {
         let order = world.order(serial, &format!("shop-{serial}"), "vn", None);
-        world.say(Command::CreateTenant(Create { channel: name(channel), target, ..order }));
+        world.propose(Command::CreateTenant(Create { channel: name(channel), target, ..order }));
     };
     // Ignore the results. The log is meant to contain refused pushes as well as accepted pushes.
     for versions in ["a c", "a c", "a2 c", "a", "a b c", "a c d"] {
@@ -381,9 +381,9 @@ fn group_config(world: &mut TestCluster) {
     // In the first iteration, the agent has not yet reported that it supports settings and locales.
     for _ in 0..2 {
         for changes in ["work_mem=8MB jit=off", "work_mem=8MB", "jit"] {
-            world.say(configure("vn-1", changes));
+            world.propose(configure("vn-1", changes));
         }
-        world.say(Command::RestartGroup { group: name("vn-1") });
+        world.propose(Command::RestartGroup { group: name("vn-1") });
         world.create_with_locale(70, "vi-VN");
         world.report_config("vn-1", &[]);
     }
@@ -392,22 +392,22 @@ fn group_config(world: &mut TestCluster) {
 
 fn ends(world: &mut TestCluster) {
     for group in ["eu-1", "mars-1"] {
-        world.say(Command::FenceGroup { group: name(group) });
+        world.propose(Command::FenceGroup { group: name(group) });
     }
     world.create(50, "paris", "eu", None);
-    world.say(Command::UnfenceGroup { group: name("eu-1") });
+    world.propose(Command::UnfenceGroup { group: name("eu-1") });
     for cordoned in [true, false] {
-        world.say(Command::CordonGroup { group: name("eu-1"), cordoned });
+        world.propose(Command::CordonGroup { group: name("eu-1"), cordoned });
     }
-    world.say(crate::group::silence::command(&["eu-1"], &[]));
+    world.propose(crate::group::silence::command(&["eu-1"], &[]));
     world.create(50, "paris", "eu", None);
-    world.say(crate::group::silence::command(&[], &["eu-1"]));
+    world.propose(crate::group::silence::command(&[], &["eu-1"]));
     crate::group::integrity::add_to_log(world);
     let encryption = crate::group::encryption::commands().into_iter().take(3);
     for (_, command) in crate::cluster::ca::commands().into_iter().chain(encryption) {
-        world.say(command);
+        world.propose(command);
     }
-    world.say(crate::group::offline::set("eu-1", 60_000, &[]));
+    world.propose(crate::group::offline::set("eu-1", 60_000, &[]));
     let delete = |confirm: &str, serial| {
         Command::DeleteTenant(Delete {
             tenant: tenant(11),
@@ -420,11 +420,11 @@ fn ends(world: &mut TestCluster) {
             skip_drill: false,
         })
     };
-    world.say(delete("hue", 51));
-    world.say(delete("vinh", 11));
-    world.say(delete("vinh", 51));
+    world.propose(delete("hue", 51));
+    world.propose(delete("vinh", 11));
+    world.propose(delete("vinh", 51));
     world.cancel(&operation(51));
     world.report(&operation(51), Outcome::Failed);
-    world.say(Command::RetryOperation(Retry { operation: operation(51), reason: String::new() }));
+    world.propose(Command::RetryOperation(Retry { operation: operation(51), reason: String::new() }));
     done(world, 51);
 }

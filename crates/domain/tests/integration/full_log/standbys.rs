@@ -9,20 +9,20 @@ use crate::fixture::standbys::{confirm_admission, elect, every_edit, manage, set
 use crate::fixture::{TestCluster, name};
 
 pub fn failover(world: &mut TestCluster) {
-    world.say(manage(Action::Resume));
+    world.propose(manage(Action::Resume));
     *world = std::mem::take(world).with_standbys();
     world.create(80, "can-tho", "vn", None);
     world.advance(Transition::SetReadable([name("vn-2")].into()));
-    world.say(manage(Action::Switchover { target: name("vn-2") }));
+    world.propose(manage(Action::Switchover { target: name("vn-2") }));
     world.advance(Transition::CancelSwitchover);
     world.advance(elect());
-    world.say(manage(Action::Reinit(name("vn-3"))));
+    world.propose(manage(Action::Reinit(name("vn-3"))));
     world.promote();
-    world.say(set_policy("vn-1", every_edit("vn-3")));
+    world.propose(set_policy("vn-1", every_edit("vn-3")));
     world.advance(Transition::SwitchOverForUpdate { target: name("vn-3") });
     world.advance(Transition::CancelSwitchover);
     world.advance(Transition::Distrust([name("vn-1")].into()));
-    world.say(manage(Action::ForceDurability(None)));
+    world.propose(manage(Action::ForceDurability(None)));
     for action in [
         Action::Pause { duration_ms: 60_000 },
         Action::Reinit(name("vn-3")),
@@ -30,19 +30,19 @@ pub fn failover(world: &mut TestCluster) {
         Action::RemoveMember(name("vn-2")),
         Action::RemoveMember(name("vn-1")),
     ] {
-        world.say(manage(action));
+        world.propose(manage(action));
     }
     if world.state.cluster.version >= version::RELEASE_0_2 {
         world.advance(Transition::AwaitMembers([name("vn-4"), name("vn-5")].into()));
-        world.say(manage(Action::RemoveMember(name("vn-4"))));
+        world.propose(manage(Action::RemoveMember(name("vn-4"))));
         world.advance(Transition::ConfirmQuorum);
         world.announce_current_agents();
-        world.say(manage(Action::SetLease { length_ms: 1_000 }));
+        world.propose(manage(Action::SetLease { length_ms: 1_000 }));
         world.advance(Transition::ConfirmLease { length_ms: 1_000 });
-        world.say(Command::FenceGroup { group: name("vn-1") });
-        let unfenced = world.say(Command::UnfenceGroup { group: name("vn-1") }).revision;
+        world.propose(Command::FenceGroup { group: name("vn-1") });
+        let unfenced = world.propose(Command::UnfenceGroup { group: name("vn-1") }).revision;
         for agent in ["vn-3", "vn-2"] {
-            world.say_as(Actor::Controller, confirm_admission(agent, unfenced));
+            world.propose_as(Actor::Controller, confirm_admission(agent, unfenced));
         }
     }
 }

@@ -27,34 +27,34 @@ fn restart() -> Command {
 #[test]
 fn a_change_is_stored_and_audited_and_repeating_it_has_no_effect() {
     let mut world = TestCluster::with_regions(&["vn"]);
-    let first = audited(&world.say(configure("vn-1", "jit=off work_mem=8MB")));
-    let second = audited(&world.say(configure("vn-1", "jit work_mem=9MB")));
+    let first = audited(&world.propose(configure("vn-1", "jit=off work_mem=8MB")));
+    let second = audited(&world.propose(configure("vn-1", "jit work_mem=9MB")));
     assert_eq!(settings(&world), "work_mem=9MB");
     assert_ne!(first.before, first.after);
     assert_eq!(second.action, "group.configure");
     assert_eq!(second.reason, "tuning; set work_mem=9MB; unset jit");
 
-    assert!(world.say(configure("vn-1", "jit work_mem=9MB")).record.is_none());
+    assert!(world.propose(configure("vn-1", "jit work_mem=9MB")).record.is_none());
     // After the agent has rejected a value, setting the same value again makes the agent retry it.
     world.report_config("vn-1", &[("work_mem", SettingState::Rejected)]);
-    let again = world.say(configure("vn-1", "work_mem=9MB")).revision;
+    let again = world.propose(configure("vn-1", "work_mem=9MB")).revision;
     assert_eq!(world.state.group_configs[&name("vn-1")].settings["work_mem"].revision, again);
 
     let many: Vec<String> = (0..SETTINGS_MAX).map(|n| format!("s{n}=1")).collect();
-    let refused = world.say(configure("vn-1", &many.join(" "))).outcome.unwrap_err();
+    let refused = world.propose(configure("vn-1", &many.join(" "))).outcome.unwrap_err();
     assert!(refused.to_string().contains("at most 100"), "{refused}");
     assert_eq!(settings(&world), "work_mem=9MB");
-    let unknown = world.say(configure("mars-1", "jit=off")).outcome;
+    let unknown = world.propose(configure("mars-1", "jit=off")).outcome;
     assert!(matches!(unknown, Err(Refusal::GroupNotFound(_))));
 }
 
 #[test]
 fn a_restart_is_refused_while_an_agent_is_too_old() {
     let mut world = TestCluster::with_regions(&["vn"]);
-    let refused = world.say(restart()).outcome.unwrap_err();
+    let refused = world.propose(restart()).outcome.unwrap_err();
     assert!(refused.to_string().contains("upgrade agent vn-1"), "{refused}");
     world.report_config("vn-1", &[]);
-    let applied = world.say(restart());
+    let applied = world.propose(restart());
     assert_eq!(world.state.group_configs[&name("vn-1")].restart_revision, applied.revision);
     assert_eq!(audited(&applied).action, "group.restart");
 }
@@ -72,7 +72,7 @@ fn settings_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_
     assert_eq!((&facts.config, facts.icu_locales), (&None, false));
 
     world.state.cluster.version = version::RELEASE_0_1 - 1;
-    for applied in [world.say(configure("vn-1", "jit=off")), world.say(restart())] {
+    for applied in [world.propose(configure("vn-1", "jit=off")), world.propose(restart())] {
         assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }
 }

@@ -50,7 +50,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn send(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
-    world.say(command).outcome.map(drop)
+    world.propose(command).outcome.map(drop)
 }
 
 fn detect(world: &mut TestCluster, agent: &str, data: Status, wal: Status) {
@@ -86,7 +86,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::NotChecked);
     detect(&mut world, "vn-1", Status::Encrypted, Status::NotEncrypted);
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
-    let record = world.say(attest("vn-1", Some("vol-1"))).record.unwrap();
+    let record = world.propose(attest("vn-1", Some("vol-1"))).record.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
     assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
@@ -95,7 +95,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
     detect(&mut world, "vn-1", Status::Encrypted, Status::Encrypted);
     assert_eq!(status(&world, "vn-1"), Status::Encrypted);
-    assert!(world.say(attest("vn-1", None)).record.is_none());
+    assert!(world.propose(attest("vn-1", None)).record.is_none());
     assert_refused(send(&mut world, attest("mars-1", Some("vol-1"))), "no group has a member");
 }
 

@@ -61,7 +61,11 @@ fn assert_refused(applied: Applied, words: &str) {
 }
 
 fn manage(world: &mut TestCluster, action: Action) -> Applied {
-    world.say(Command::ManageReplication(Manage { group: name("rds"), action, reason: "new host".into() }))
+    world.propose(Command::ManageReplication(Manage {
+        group: name("rds"),
+        action,
+        reason: "new host".into(),
+    }))
 }
 
 fn switch_to(world: &mut TestCluster, target: &str) -> Applied {
@@ -71,7 +75,7 @@ fn switch_to(world: &mut TestCluster, target: &str) -> Applied {
 
 fn silence(world: &mut TestCluster, agent: &str) {
     let report = silence::Report { began: vec![name(agent)], ended: Vec::new() };
-    world.say_as(Actor::Controller, Command::ReportSilence(report));
+    world.propose_as(Actor::Controller, Command::ReportSilence(report));
 }
 
 fn plan(world: &TestCluster, reported: &[(&str, Role, u64)]) -> Option<Transition> {
@@ -87,7 +91,7 @@ fn commit(world: &mut TestCluster, transition: Transition) -> Applied {
         transition,
         unlogged_loss: None,
     };
-    world.say_as(Actor::Controller, Command::AdvanceReplication(command))
+    world.propose_as(Actor::Controller, Command::AdvanceReplication(command))
 }
 
 fn hand_over(to: &str, cause: Cause) -> Transition {
@@ -105,16 +109,16 @@ fn the_first_agent_determines_whether_a_group_is_external() {
     let mut world = founded();
     // An external agent is refused if its token was created without `--external`. That token stays unused, and does
     // not stop the agent from joining with a correct token.
-    world.say(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
-    assert_refused(world.say_as(Actor::Joiner, redeem(1, true)), "a token with --external");
-    world.say(mint(2, "rds-1", "rds", "vn", true)).outcome.unwrap();
-    assert_refused(world.say_as(Actor::Joiner, redeem(2, false)), "postgres.mode");
-    world.say_as(Actor::Joiner, redeem(2, true)).outcome.unwrap();
+    world.propose(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
+    assert_refused(world.propose_as(Actor::Joiner, redeem(1, true)), "a token with --external");
+    world.propose(mint(2, "rds-1", "rds", "vn", true)).outcome.unwrap();
+    assert_refused(world.propose_as(Actor::Joiner, redeem(2, false)), "postgres.mode");
+    world.propose_as(Actor::Joiner, redeem(2, true)).outcome.unwrap();
     assert!(world.state.is_external(&name("rds")) && !world.state.is_external(&name("eu-1")));
 
-    assert_refused(world.say_as(Actor::Joiner, redeem(1, false)), "rds is external");
-    assert_refused(world.say(mint(3, "rds-2", "rds", "vn", false)), "rds is external");
-    assert_refused(world.say(mint(4, "eu-2", "eu-1", "eu", true)), "eu-1 runs its own");
+    assert_refused(world.propose_as(Actor::Joiner, redeem(1, false)), "rds is external");
+    assert_refused(world.propose(mint(3, "rds-2", "rds", "vn", false)), "rds is external");
+    assert_refused(world.propose(mint(4, "eu-2", "eu-1", "eu", true)), "eu-1 runs its own");
     assert_refused(world.up("rds-1", true), "rds is external");
     assert_refused(world.report_external("eu-1", |_| {}), "eu-1 runs its own");
     assert_refused(world.enrol_external("rds-9", "rds", "eu"), "is in region vn");
@@ -249,7 +253,7 @@ fn a_running_spare_that_cannot_take_over_raises_an_alert_with_the_reason() {
         let inputs = AlertInputs {
             liveness: &world.liveness_of(&["eu-1", "rds-1", "rds-2"]),
             stats: &Default::default(),
-            census: &TenantCounts::of(&world.state),
+            tenant_counts: &TenantCounts::of(&world.state),
         };
         let found = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now)).wrong;
         let alert = found.into_values().find(|alert| alert.kind == Kind::SpareAgentDown);
@@ -272,7 +276,7 @@ fn open_steps_resume_on_the_new_acting_agent() {
     let orders = orders_for(&world.state, &name("rds-2"));
     assert_eq!((orders[0].step, orders[0].epoch), (1, Epoch(2)));
     assert!(resolution(&world.state, 1).serves());
-    world.say_report(late);
+    world.propose_report(late);
     finish(&mut world, 2);
 
     assert_refused(switch_to(&mut world, "rds-2"), "is the acting agent");
@@ -293,7 +297,7 @@ fn an_operation_outlasts_an_outage_of_the_server() {
     for _ in 0..7 {
         let mut report = world.report_of(&id, Outcome::Retry).unwrap();
         report.code = "NOT_PRIMARY".into();
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     world.report_external("rds-1", read_only);
     let tries = |world: &TestCluster| world.state.operations[&id].steps[0].tries();
@@ -325,9 +329,9 @@ fn a_resumed_tenant_waits_for_confirmation_from_the_current_acting_agent() {
     let revision = world.suspend_and_resume(1).revision;
     switch_to(&mut world, "rds-2");
     assert!(resolution(&world.state, 1).is_changing_primary());
-    let former = world.say_as(Actor::Controller, confirm_admission("rds-1", revision));
+    let former = world.propose_as(Actor::Controller, confirm_admission("rds-1", revision));
     assert!(former.outcome.is_err() && !resolution(&world.state, 1).serves());
-    world.say_as(Actor::Controller, confirm_admission("rds-2", revision));
+    world.propose_as(Actor::Controller, confirm_admission("rds-2", revision));
     assert!(resolution(&world.state, 1).serves());
 }
 

@@ -47,7 +47,7 @@ fn world(capabilities: &[&str]) -> TestCluster {
         let agent = name(agent);
         let mut facts = world.state.groups[&agent].members[0].facts.clone();
         facts.schemas = Some(Default::default());
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
     world.push(VERSIONS, push_of(VERSIONS)).unwrap();
     let steps = [
@@ -87,7 +87,7 @@ fn measure(world: &mut TestCluster, capabilities: &[&str], problem: &str) {
 }
 
 fn say(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
-    world.say(command).outcome.map(drop)
+    world.propose(command).outcome.map(drop)
 }
 
 fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal> {
@@ -379,7 +379,7 @@ fn an_unusable_server_raises_one_alert_with_the_reason_that_the_agent_reported()
         let inputs = AlertInputs {
             liveness: &world.liveness_of(&["vn-1", "eu-1", EXTERNAL, "spare"]),
             stats: &Default::default(),
-            census: &TenantCounts::of(&world.state),
+            tenant_counts: &TenantCounts::of(&world.state),
         };
         let limits = AgeLimits { credential_ms: 0 };
         let found = evaluate(&world.state, inputs, limits, Stamp(world.now)).wrong;

@@ -32,12 +32,12 @@ pub fn command(member: &str, found: &[&str], ended: &[&str]) -> Command {
 
 /// Adds two entries to the log that `crate::full_log` builds: one records damage, and the next clears part of it.
 pub fn add_to_log(world: &mut TestCluster) {
-    world.say(command("eu-1", &["server", ONE], &[]));
-    world.say(command("eu-1", &[], &[ONE]));
+    world.propose(command("eu-1", &["server", ONE], &[]));
+    world.propose(command("eu-1", &[], &[ONE]));
 }
 
 fn damage(world: &mut TestCluster, member: &str) {
-    let applied = world.say_as(Actor::Controller, command(member, &[ONE], &[]));
+    let applied = world.propose_as(Actor::Controller, command(member, &[ONE], &[]));
     applied.outcome.unwrap();
 }
 
@@ -49,7 +49,7 @@ fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<Strin
         reports.insert(name("vn-1"), [(ONE.to_owned(), check)].into(), now);
     }
     for change in integrity::plan(&world.state, &reports, now) {
-        let applied = world.say_as(Actor::Controller, Command::ReportDamage(change));
+        let applied = world.propose_as(Actor::Controller, Command::ReportDamage(change));
         applied.outcome.unwrap();
     }
     assert_eq!(integrity::plan(&world.state, &reports, now), []);
@@ -216,7 +216,7 @@ fn a_damaged_tenants_backups_and_replaced_databases_are_kept() {
         })
     };
     assert_refused(world.start(discard), "only healthy copy");
-    world.say(command("vn-1", &[], &[ONE]));
+    world.propose(command("vn-1", &[], &[ONE]));
     world.start(discard).unwrap();
 }
 

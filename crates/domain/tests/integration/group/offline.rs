@@ -24,21 +24,21 @@ fn only_the_members_and_services_of_a_site_get_longer_certificates() {
         (set("vn-1", LIMIT_MS_MAX + 1, &[]), "between 1 s and 30 days"),
         (set("vn-1", 1_000, &["typo"]), "service typo is not enrolled"),
     ] {
-        let refusal = world.say(command).outcome.unwrap_err().to_string();
+        let refusal = world.propose(command).outcome.unwrap_err().to_string();
         assert!(refusal.contains(expected), "{refusal}");
     }
-    world.say(set("vn-1", 5_000, &["ward"])).outcome.unwrap();
+    world.propose(set("vn-1", 5_000, &["ward"])).outcome.unwrap();
     let revision = world.state.revision;
-    world.say(set("vn-1", 5_000, &["ward"])).outcome.unwrap();
+    world.propose(set("vn-1", 5_000, &["ward"])).outcome.unwrap();
     assert_eq!(world.state.revision, revision);
     let extra = |world: &TestCluster| {
         ["agent/vn-1", "agent/eu-1", "svc/ward", "svc/vn-1"]
             .map(|who| offline::extra_lifetime_ms(&world.state, &id(who)))
     };
     assert_eq!(extra(&world), [10_000, 0, 10_000, 0]);
-    world.say(set("eu-1", 7_000, &["ward"])).outcome.unwrap();
+    world.propose(set("eu-1", 7_000, &["ward"])).outcome.unwrap();
     assert_eq!(extra(&world), [10_000, 14_000, 14_000, 0]);
     let off = Set { group: name("eu-1"), site: None };
-    world.say(Command::SetOfflineLimit(off)).outcome.unwrap();
+    world.propose(Command::SetOfflineLimit(off)).outcome.unwrap();
     assert_eq!(extra(&world), [10_000, 0, 10_000, 0]);
 }

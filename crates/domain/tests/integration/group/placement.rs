@@ -14,7 +14,7 @@ fn a_dedicated_tenant_gets_an_empty_group_and_never_shares_it() {
     world.create(1, "shared-1", "vn", None);
     let mut dedicated = world.order(2, "alone", "vn", None);
     dedicated.class = Class::Dedicated;
-    assert!(world.say(Command::CreateTenant(dedicated)).outcome.is_ok());
+    assert!(world.propose(Command::CreateTenant(dedicated)).outcome.is_ok());
     let own = world.state.find_tenant("alone").unwrap().placement.group.clone();
     for serial in 3..9 {
         world.create(serial, &format!("shared-{serial}"), "vn", None);
@@ -28,7 +28,7 @@ fn a_dedicated_tenant_gets_an_empty_group_and_never_shares_it() {
 
     let mut second = world.order(9, "second", "vn", None);
     second.class = Class::Dedicated;
-    let refused = world.say(Command::CreateTenant(second)).outcome;
+    let refused = world.propose(Command::CreateTenant(second)).outcome;
     assert!(matches!(refused, Err(Refusal::NoCapacity { .. })), "{refused:?}");
 }
 
@@ -43,7 +43,7 @@ fn each_group_reports_why_it_cannot_take_a_tenant() {
     let create = |world: &mut TestCluster, serial, class| {
         let mut command = world.order(serial, &format!("t-{serial}"), "vn", None);
         command.class = class;
-        world.say(Command::CreateTenant(command)).outcome
+        world.propose(Command::CreateTenant(command)).outcome
     };
     assert_eq!(obstacles_for(&world, Class::Shared), [""; 0]);
     world.enrol("vn-2", "vn");
@@ -80,7 +80,7 @@ fn a_tenant_is_not_placed_on_a_group_that_cannot_use_its_migration_folder() {
         let agent = name(agent);
         let mut facts = world.state.groups[&agent].members[0].facts.clone();
         facts.unusable_channels = [(name(channel), "version 2 is missing".to_owned())].into();
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     };
     spoil(&mut world, "vn-1", "ehr");
     spoil(&mut world, "vn-2", "lab");

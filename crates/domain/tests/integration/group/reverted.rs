@@ -45,7 +45,7 @@ pub fn add_to_log(world: &mut TestCluster) {
         resume(Requested::FromHere),
         RevertedCommand::End { group: group.clone(), mark },
     ] {
-        world.say(Command::Reverted(command));
+        world.propose(Command::Reverted(command));
     }
 }
 
@@ -55,7 +55,7 @@ fn group(world: &TestCluster) -> &Group {
 
 fn resume(world: &mut TestCluster, requested: Requested) -> Result<(), Refusal> {
     let command = RevertedCommand::Resume { group: name("vn-1"), requested, reason: String::new() };
-    world.say(Command::Reverted(command)).outcome.map(drop)
+    world.propose(Command::Reverted(command)).outcome.map(drop)
 }
 
 /// Handles a report as the leader does. Returns the highest position that was known before the report. An agent
@@ -70,7 +70,7 @@ fn sync(
     let review = reverted::review(&world.state, group(world), memory.take(), &report);
     *memory = review.remembered;
     if let Some(command) = review.order {
-        world.say_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
     }
     review.seen
 }
@@ -103,7 +103,7 @@ fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
     let (mut world, vn_1) = (archiving(), name("vn-1"));
     assert_eq!(version::since(&found()), version::RELEASE_0_4);
     assert_refused(resume(&mut world, Requested::FromHere), "has not gone back in time");
-    world.say_as(Actor::Controller, found());
+    world.propose_as(Actor::Controller, found());
     assert_eq!(world.alerting(Kind::ServerReverted), ["vn-1"]);
     assert!(!world.state.is_steady(&vn_1));
     assert!(reverted::explain(&world.state, group(&world)).unwrap().contains("--replay or --from-here"));
@@ -163,7 +163,7 @@ fn a_resume_uses_archives_that_are_in_the_store_but_unknown_to_the_registry() {
         world.now += 2 * week_ms;
         let command =
             RevertedCommand::Detected { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
-        world.say_as(Actor::Controller, Command::Reverted(command));
+        world.propose_as(Actor::Controller, Command::Reverted(command));
 
         let expected = match requested {
             Requested::Replay => Choice::Replay(ArchiveRef { epoch: Epoch(7), ..listed.archive }),
@@ -207,7 +207,7 @@ fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
         assert_eq!(found_in(&world, &promote("vn-1", 900)), None);
         assert_eq!(found_in(&world, &promote("vn-2", 100)), None, "a standby may lack the last WAL");
         let command = found_in(&world, &promote("vn-1", 100)).unwrap();
-        world.say_as(Actor::Controller, Command::Reverted(command));
+        world.propose_as(Actor::Controller, Command::Reverted(command));
         let blocks = |transition: Transition| {
             reverted::blocks(
                 &world.state,
@@ -256,8 +256,8 @@ fn a_standby_that_went_back_in_time_with_its_primary_needs_a_forced_failover() {
         assert_eq!(check(&world, primary, standby, now), (waits, None), "{primary:?} {standby} {now}");
     }
     let command = check(&world, Some(100), 100, 1_000).1.unwrap();
-    world.say_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::Reverted(command)).outcome.unwrap();
     assert!(check(&world, Some(100), 100, 60_000).0);
-    world.say(manage(Action::Failover { target: None, accept_data_loss: true })).outcome.unwrap();
+    world.propose(manage(Action::Failover { target: None, accept_data_loss: true })).outcome.unwrap();
     assert_eq!(check(&world, Some(100), 100, 60_000), (false, None));
 }

@@ -39,7 +39,7 @@ fn watch(
             liveness.agents.insert(agent, heartbeat);
         }
         if let Some(report) = detector.round(&world.state, liveness) {
-            let applied = world.say_as(Actor::Controller, Command::ReportSilence(report));
+            let applied = world.propose_as(Actor::Controller, Command::ReportSilence(report));
             applied.outcome.unwrap();
         }
     }
@@ -61,7 +61,7 @@ fn a_member_is_silent_from_the_twentieth_round_without_a_heartbeat_until_its_nex
     assert_eq!(watch(&mut world, &mut next_leader, &[], 1), ["vn-1", "vn-2"]);
     assert_eq!(watch(&mut world, &mut next_leader, &["vn-2"], 1), ["vn-1"]);
 
-    world.say_as(Actor::Controller, command(&["vn-removed"], &[]));
+    world.propose_as(Actor::Controller, command(&["vn-removed"], &[]));
     assert_eq!(watch(&mut world, &mut next_leader, &["vn-2"], 1), ["vn-1"]);
     assert_eq!(version::since(&command(&[], &[])), version::RELEASE_0_3);
 }
@@ -73,20 +73,20 @@ fn a_silent_group_gets_no_new_or_moved_tenant() {
         let tenant = world.state.find_tenant("cho-ray").unwrap();
         check_fits(&world.state, tenant, &name("vn-2"))
     };
-    world.say_as(Actor::Controller, command(&["vn-2"], &[]));
+    world.propose_as(Actor::Controller, command(&["vn-2"], &[]));
     world.create(20, "second", "vn", None).outcome.unwrap();
     assert_eq!(world.state.databases_in(&name("vn-2")), 0);
     let why = "is silent: the agent of its primary sends no heartbeats";
     assert_eq!(fits(&world), Err(format!("group vn-2 {why}")));
 
-    world.say_as(Actor::Controller, command(&["vn-1"], &[]));
+    world.propose_as(Actor::Controller, command(&["vn-1"], &[]));
     let refused = world.create(21, "third", "vn", None).outcome;
     assert!(matches!(refused, Err(Refusal::NoCapacity { .. })), "{refused:?}");
     let region = name("vn");
     let all = obstacles(&world.state, &region, Class::Shared).map(|(_, why)| why.to_string());
     assert_eq!(all.collect::<Vec<_>>(), [why, why]);
 
-    world.say_as(Actor::Controller, command(&[], &["vn-2"]));
+    world.propose_as(Actor::Controller, command(&[], &["vn-2"]));
     assert_eq!(fits(&world), Ok(()));
     world.create(21, "third", "vn", None).outcome.unwrap();
     assert_eq!(world.state.databases_in(&name("vn-2")), 1);
@@ -115,7 +115,7 @@ fn the_last_report_of_a_silent_member_is_not_current() {
         ["serving", "ready", "load", "upkeep"].map(|name| all.iter().find(|c| c.name == name).unwrap().grade)
     };
     assert_eq!(grades(&world), [Grade::Good; 4]);
-    world.say_as(Actor::Controller, command(&["vn-1"], &[]));
+    world.propose_as(Actor::Controller, command(&["vn-1"], &[]));
     assert!(!is_current(&world, "vn-1", 0));
     assert_eq!(grades(&world), [Grade::Unknown; 4]);
 }

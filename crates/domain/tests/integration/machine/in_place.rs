@@ -30,7 +30,7 @@ fn a_refused_update_leaves_the_state_as_it_was() {
     ];
     for command in refused {
         let mut before = world.state.clone();
-        let applied = world.say(Command::UpdateTenant(command));
+        let applied = world.propose(Command::UpdateTenant(command));
         assert!(applied.outcome.is_err() && applied.record.is_none(), "{applied:?}");
         // Every log entry advances State's clock, even if its command is refused.
         before.clock = world.state.clock;
@@ -44,7 +44,7 @@ fn the_audit_record_of_an_update_covers_the_tenant_before_and_after_the_change()
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();
     let revision = world.state.revision;
-    let applied = world.say(Command::UpdateTenant(update(&tenant)));
+    let applied = world.propose(Command::UpdateTenant(update(&tenant)));
     assert_eq!(applied.revision, revision.next());
     assert_eq!(world.state.revision, applied.revision);
     assert!(

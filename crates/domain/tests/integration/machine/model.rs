@@ -232,7 +232,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let Some(report) = reports.get(back % reports.len().max(1)).cloned() else {
                 return;
             };
-            let applied = world.say_report(report);
+            let applied = world.propose_report(report);
             assert!(applied.record.is_none(), "a repeated report was counted twice");
         }
         ModelAction::Cancel { nth } => {
@@ -265,7 +265,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         ModelAction::Retry { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
-            let applied = world.say(Command::RetryOperation(Retry { operation, reason: String::new() }));
+            let applied = world.propose(Command::RetryOperation(Retry { operation, reason: String::new() }));
             let next = match model.tenants.get(&slug) {
                 Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => {
                     Some(TenantPhase::Going(4))
@@ -280,7 +280,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let slug = SLUGS[*slug];
             let tenant = world.state.find_tenant(slug).map_or(TenantId::from_random(0), |t| t.id.clone());
             let operation = OperationId::from_random(serial);
-            let applied = world.say(Command::ScanTenant(Scan {
+            let applied = world.propose(Command::ScanTenant(Scan {
                 tenant,
                 operation: operation.clone(),
                 turn: SchedulingOptions::default(),
@@ -298,7 +298,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let slug = SLUGS[*slug];
             let known = world.state.find_tenant(slug).map(|t| t.id.clone());
             let operation = OperationId::from_random(serial);
-            let applied = world.say(Command::SetAllowlist(SetAllowlist {
+            let applied = world.propose(Command::SetAllowlist(SetAllowlist {
                 tenant: known.unwrap_or_else(|_| TenantId::from_random(0)),
                 operation: operation.clone(),
                 etag: String::new(),
@@ -320,7 +320,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let known = world.state.find_tenant(slug).cloned();
             let operation = OperationId::from_random(serial);
             let credential = known.as_ref().map(|t| &t.credential);
-            let applied = world.say(Command::RotateCredential(Rotate {
+            let applied = world.propose(Command::RotateCredential(Rotate {
                 tenant: known.as_ref().map_or_else(|_| TenantId::from_random(0), |t| t.id.clone()),
                 operation: operation.clone(),
                 etag: String::new(),
@@ -378,7 +378,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         }
         ModelAction::Fence { region, on } => {
             let group = name(["vn-1", "eu-1"][*region]);
-            world.say(match on {
+            world.propose(match on {
                 true => Command::FenceGroup { group },
                 false => Command::UnfenceGroup { group },
             });
@@ -401,7 +401,7 @@ fn set(world: &mut TestCluster, model: &mut Model, slug: &str, from: TenantPhase
         return;
     };
     let etag = String::new();
-    let applied = world.say(match to {
+    let applied = world.propose(match to {
         TenantPhase::Suspended => Command::SuspendTenant { tenant, etag },
         _ => Command::ResumeTenant { tenant, etag },
     });

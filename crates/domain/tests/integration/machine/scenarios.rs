@@ -93,7 +93,7 @@ impl ScriptRunner {
             "delete" => world.delete(serial(1), words[2], option("confirm").unwrap_or(words[2])),
             "allow" => {
                 let known = world.state.find_tenant(words[2]).map(|t| t.id.clone());
-                world.say(Command::SetAllowlist(SetAllowlist {
+                world.propose(Command::SetAllowlist(SetAllowlist {
                     tenant: known.unwrap_or_else(|_| TenantId::from_random(0)),
                     operation: world.operation(serial(1)),
                     etag: option("etag").unwrap_or("").to_owned(),
@@ -114,12 +114,12 @@ impl ScriptRunner {
                     grace_ms: 60_000,
                     turn: SchedulingOptions::default(),
                 };
-                world.say(Command::RotateCredential(command))
+                world.propose(Command::RotateCredential(command))
             }
             "suspend" | "resume" => {
                 let tenant = world.state.find_tenant(words[1]).unwrap().id.clone();
                 let etag = option("etag").unwrap_or("").to_owned();
-                world.say(match words[0] {
+                world.propose(match words[0] {
                     "suspend" => Command::SuspendTenant { tenant, etag },
                     _ => Command::ResumeTenant { tenant, etag },
                 })
@@ -144,26 +144,26 @@ impl ScriptRunner {
                     _ => None,
                 });
                 let report = reports.into_iter().next().unwrap();
-                world.say_report(report)
+                world.propose_report(report)
             }
             "report_stale_epoch" => {
                 let mut report = world.report_of(&world.operation(serial(1)), Outcome::Done).unwrap();
                 report.epoch = reeve_domain::Epoch(report.epoch.0 - 1);
-                world.say_report(report)
+                world.propose_report(report)
             }
             "report_as" => {
                 let mut report = world.report_of(&world.operation(serial(1)), Outcome::Done).unwrap();
                 report.agent = name(words[2]);
-                world.say_report(report)
+                world.propose_report(report)
             }
             "timeout" => world.timeout(&world.operation(serial(1))).unwrap(),
             "cancel" => world.cancel(&world.operation(serial(1))),
-            "retry" => world.say(Command::RetryOperation(Retry {
+            "retry" => world.propose(Command::RetryOperation(Retry {
                 operation: world.operation(serial(1)),
                 reason: "looked at".into(),
             })),
-            "fence" => world.say(Command::FenceGroup { group: name(words[1]) }),
-            "unfence" => world.say(Command::UnfenceGroup { group: name(words[1]) }),
+            "fence" => world.propose(Command::FenceGroup { group: name(words[1]) }),
+            "unfence" => world.propose(Command::UnfenceGroup { group: name(words[1]) }),
             "up" => world.up(words[1], true),
             "down" => world.up(words[1], false),
             "mint" => {
@@ -178,10 +178,10 @@ impl ScriptRunner {
                 };
                 world.redeem(words[1], number("secret", 9), number("csr", 1), expect)
             }
-            "revoke" => world.say(Command::RevokePrincipal { principal: words[1].to_owned() }),
+            "revoke" => world.propose(Command::RevokePrincipal { principal: words[1].to_owned() }),
             "witness" => {
                 let tenant = world.state.find_tenant(words[1]).unwrap().id.clone();
-                world.witness(&tenant)
+                world.audit(&tenant)
             }
             "show" => return self.show(&words),
             "resolve" => return self.resolve(words[1]),
@@ -190,10 +190,10 @@ impl ScriptRunner {
             "allowlist" => return self.allowlist(words[1]),
             other => panic!("unknown command in a script: {other}"),
         };
-        self.say(line, &applied);
+        self.print_outcome(line, &applied);
     }
 
-    fn say(&mut self, line: &str, applied: &Applied) {
+    fn print_outcome(&mut self, line: &str, applied: &Applied) {
         let outcome = match &applied.outcome {
             Ok(answer) => crate::gold::variant_name(answer),
             Err(refusal) => format!("refused: {refusal}"),
@@ -251,7 +251,7 @@ impl ScriptRunner {
         let decision = match decide_next(&self.world.state, operation, &self.liveness, Stamp(self.world.now))
         {
             None => "nothing to do".to_owned(),
-            Some(OperationDecision::AtWork { agent }) => format!("{agent} is at work"),
+            Some(OperationDecision::InProgress { agent }) => format!("{agent} is at work"),
             Some(OperationDecision::Wait(reason)) => format!("waits for {reason}"),
             Some(OperationDecision::Timeout(t)) => {
                 format!("time is up for step {} attempt {}", t.step, t.attempt)

@@ -49,7 +49,7 @@ impl Leader {
         let seen = AlertInputs {
             liveness: &self.liveness,
             stats: &self.stats,
-            census: &TenantCounts::of(&world.state),
+            tenant_counts: &TenantCounts::of(&world.state),
         };
         let mut evaluation = evaluate(&world.state, seen, self.terms, Stamp(world.now));
         // These clusters have no backup store, so ignore that alert. The module `backup` tests it.
@@ -61,16 +61,16 @@ impl Leader {
     fn after(&mut self, world: &mut TestCluster, ms: u64) -> Option<ReportAlerts> {
         world.now += ms;
         if self.is_beaten {
-            self.hears(world);
+            self.receive_heartbeats(world);
         }
         let evaluation = self.sees(world);
         let command = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
-        world.say_as(Actor::Controller, Command::ReportAlerts(command.clone())).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::ReportAlerts(command.clone())).outcome.unwrap();
         Some(command)
     }
 
     /// Records a heartbeat and a completed isolation check for every agent. Later calls of `after` do the same.
-    fn hears(&mut self, world: &TestCluster) {
+    fn receive_heartbeats(&mut self, world: &TestCluster) {
         self.is_beaten = true;
         self.liveness = world.liveness_of(&["vn-1", "eu-1"]);
         for heartbeat in self.liveness.agents.values_mut() {
@@ -100,12 +100,12 @@ fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) 
             detail: String::new(),
         }],
     };
-    world.say(Command::ReportReadiness(command)).outcome.unwrap();
+    world.propose(Command::ReportReadiness(command)).outcome.unwrap();
 }
 
 fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool) -> Result<(), Refusal> {
     let command = Acknowledge { alert: alert.clone(), note: note.to_owned(), undo };
-    let applied = world.say(Command::AcknowledgeAlert(command));
+    let applied = world.propose(Command::AcknowledgeAlert(command));
     applied.outcome.map(drop)
 }
 
@@ -126,7 +126,7 @@ fn an_open_alert_from_release_0_3_gets_the_tenant_field() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let tenant = Some(TenantId::from_random(1));
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.after(&mut world, 61_000).expect("the cause has lasted a minute");
     // Release 0.3 stored neither field.
@@ -148,10 +148,10 @@ fn an_open_alert_from_release_0_3_gets_the_tenant_field() {
 fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     report_readiness(&mut world, 1, Some(Cause::LoginRefused));
     assert_eq!(leader.after(&mut world, 40_000), None, "no alert yet, because the cause may be transient");
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let report = leader.after(&mut world, 20_000).expect("the cause has lasted a minute");
     assert_eq!(report.raised.len(), 1, "{report:?}");
     let record = world.applied.last().unwrap().record.clone().unwrap();
@@ -165,13 +165,13 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let record = world.state.revision;
     assert_eq!(alert.changed_at, record);
 
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "the alert is already open");
     report_readiness(&mut world, 1, Some(Cause::Full));
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_ne!(leader.sees(&world).wrong[&alert.id].detail, alert.detail);
     assert_eq!(leader.after(&mut world, 58_000), None, "the detail changes at most once a minute");
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.after(&mut world, 3_000).expect("the detail names the new cause");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(again.detail, format!("{} full", TenantId::from_random(1)));
@@ -184,33 +184,33 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
 
     report_readiness(&mut world, 2, Some(Cause::Full));
     world.now += 60_000;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.after(&mut world, 1_000).expect("the detail counts two tenants");
     let both = the(&world, Kind::TenantsNotReady, "vn-1").detail;
     assert!(both.starts_with("2, the first: t_"), "{both}");
 
     report_readiness(&mut world, 1, None);
     report_readiness(&mut world, 2, None);
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "the alert stays open, because the cause may return");
     report_readiness(&mut world, 1, Some(Cause::Full));
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     world.now += 60_000;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.after(&mut world, 1_000);
     report_readiness(&mut world, 1, None);
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 1_000), None);
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 29_000), None, "the quiet period has restarted");
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let over = leader.after(&mut world, 1_000).expect("the alert resolves");
     assert_eq!(over.resolved, std::slice::from_ref(&alert.id));
     assert_eq!(the(&world, Kind::TenantsNotReady, "vn-1").resolved, Some(Stamp(world.now)));
     assert_eq!(leader.after(&mut world, 1_000), None, "the alert resolves only once");
 
     report_readiness(&mut world, 1, Some(Cause::Full));
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.after(&mut world, 60_000).expect("the alert is raised again");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!((again.times, again.resolved, again.id), (2, None, alert.id));
@@ -220,7 +220,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
 fn a_new_leader_without_heartbeats_neither_raises_nor_resolves_alerts() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.stats.insert(TenantId::from_random(1), aged(&world, 400_000_000));
     leader.after(&mut world, 0).expect("transaction ids are aging");
     leader.is_beaten = false;
@@ -241,15 +241,15 @@ fn a_new_leader_without_heartbeats_neither_raises_nor_resolves_alerts() {
     assert_eq!(next.after(&mut world, 1), None, "the alerts are already open");
     assert_eq!(open(&world), known);
 
-    next.hears(&world);
+    next.receive_heartbeats(&world);
     next.after(&mut world, 1_000);
-    next.hears(&world);
+    next.receive_heartbeats(&world);
     next.after(&mut world, 30_000).expect("heartbeats have resumed");
     assert_eq!(open(&world), known[2..], "the transaction id alert stays open until an age is reported");
-    next.hears(&world);
+    next.receive_heartbeats(&world);
     next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     assert_eq!(next.after(&mut world, 1_000), None);
-    next.hears(&world);
+    next.receive_heartbeats(&world);
     next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     next.after(&mut world, 30_000).expect("transaction ids are young again");
     assert_eq!(open(&world), []);
@@ -268,7 +268,7 @@ fn a_revoked_agent_is_reported_as_silent_only_while_it_has_tenants() {
     leader.after(&mut world, 60_000).expect("both agents are silent");
     for agent in ["vn-1", "eu-1"] {
         let principal = format!("spiffe://hospital/agent/{agent}");
-        world.say(Command::RevokePrincipal { principal }).outcome.unwrap();
+        world.propose(Command::RevokePrincipal { principal }).outcome.unwrap();
     }
     assert_eq!(leader.after(&mut world, 1_000), None);
     leader.after(&mut world, 30_000).expect("the alert of the agent without tenants resolves");
@@ -281,17 +281,17 @@ fn the_alert_that_postgres_is_down_suppresses_the_alert_that_tenants_are_not_rea
     let mut leader = Leader::new();
     world.up("vn-1", false);
     report_readiness(&mut world, 1, Some(Cause::Unreachable));
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 1_000), None, "no alert yet: the agent may restart PostgreSQL");
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.after(&mut world, 15_000).expect("PostgreSQL stayed down");
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     world.now += 60_000;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(leader.after(&mut world, 1_000), None);
     assert_eq!(open(&world), [(Kind::PostgresDown, "vn-1".to_owned())]);
     world.up("vn-1", true);
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let report = leader.after(&mut world, 1_000).expect("the tenants are still not ready");
     assert_eq!(report.raised[0].kind, Kind::TenantsNotReady);
 }
@@ -300,7 +300,7 @@ fn the_alert_that_postgres_is_down_suppresses_the_alert_that_tenants_are_not_rea
 fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     let quiet = TestCluster::hospital();
     let mut leader = Leader::new();
-    leader.hears(&quiet);
+    leader.receive_heartbeats(&quiet);
     assert_eq!(leader.sees(&quiet).wrong, BTreeMap::new());
 
     let kinds = |world: &TestCluster, leader: &Leader| -> Vec<Kind> {
@@ -317,13 +317,13 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
             ObservedFinding { rule, tenant: None, subject: "something".into(), detail: String::new() };
         assert_eq!(rule.severity() == Severity::Critical, kind == Kind::IsolationFindingCritical);
         world.find("vn-1", vec![found]);
-        leader.hears(&world);
+        leader.receive_heartbeats(&world);
         assert_eq!(kinds(&world, &leader), [kind]);
     }
 
     let mut world = TestCluster::hospital();
     world.now += 181_000;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let vn = name("vn-1");
     leader.liveness.agents.get_mut(&vn).unwrap().audited = Some(Stamp(world.now - 180_000));
     assert_eq!(kinds(&world, &leader), []);
@@ -334,7 +334,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     leader.is_beaten = false;
     assert_eq!(leader.after(&mut world, 0), None, "the agent's first isolation check may still be running");
 
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     for (age, kind) in [
         (299_999_999, None),
         (300_000_000, Some(Kind::TransactionIdsAging)),
@@ -346,20 +346,20 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     leader.stats.clear();
 
     let mut world = TestCluster::hospital();
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let operation = world.operation(9);
     world.delete(9, "cho-ray", "cho-ray").outcome.unwrap();
     while world.state.operations[&operation].status != End::Stuck {
         world.report(&operation, Outcome::Failed).expect("an operation that is not stuck has an open step");
     }
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     assert_eq!(kinds(&world, &leader), [Kind::OperationStuck]);
 
     let summaries: BTreeSet<&str> = Kind::ALL.into_iter().map(Kind::summary).collect();
     assert_eq!(summaries.len(), Kind::ALL.len());
     let mut world = TestCluster::hospital();
     world.now += 110_000;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.terms = AgeLimits { credential_ms: 200_000 };
     assert_eq!(kinds(&world, &leader), []);
     // The credentials are just over 110 s old. A credential is overdue at 110 % of the rotation interval.
@@ -373,7 +373,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
 fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     let mut world = TestCluster::hospital();
     let report = ReportAlerts { raised: vec![raised(1, Kind::PostgresDown)], resolved: Vec::new() };
-    world.say_as(Actor::Controller, Command::ReportAlerts(report.clone()));
+    world.propose_as(Actor::Controller, Command::ReportAlerts(report.clone()));
     let id = report.raised[0].id();
     let changed_at = world.state.alerts[&id].changed_at;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
@@ -407,11 +407,11 @@ fn an_acknowledgement_lasts_until_the_alert_is_raised_again() {
     assert_eq!(refused, Err(Refusal::AlertNotFound(unknown.to_string())));
 
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![id.clone()] };
-    world.say_as(Actor::Controller, Command::ReportAlerts(over));
+    world.propose_as(Actor::Controller, Command::ReportAlerts(over));
     assert!(world.state.alerts[&id].acknowledged.is_some(), "a resolved alert keeps its acknowledgement");
     let refused = acknowledge(&mut world, &id, "", false);
     assert!(matches!(refused, Err(Refusal::WrongState { .. })), "{refused:?}");
-    world.say_as(Actor::Controller, Command::ReportAlerts(report));
+    world.propose_as(Actor::Controller, Command::ReportAlerts(report));
     let again = &world.state.alerts[&id];
     assert_eq!((again.times, &again.acknowledged), (2, &None), "a new occurrence is unacknowledged");
 }
@@ -422,7 +422,7 @@ fn an_alert_that_worsens_is_delivered_again_and_loses_its_acknowledgement() {
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
         let raised = RaisedAlert { tenants: Vec::new(), count, detail: detail.to_owned(), ..raised(1, kind) };
         let command = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
         world.state.alerts[&raised.id()].clone()
     };
     let first = say(&mut world, Kind::TenantsNotReady, 2, "2, the first: a");
@@ -449,18 +449,18 @@ fn an_alert_that_worsens_is_delivered_again_and_loses_its_acknowledgement() {
 fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
-    let applied = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
+    let applied = world.propose(Command::TestAlert(TestAlert { note: "drill".into() }));
     let record = decode(&applied.record.unwrap().canonical).unwrap();
     assert_eq!((record.action.as_str(), record.reason.as_str()), ("alert.test", "drill"));
     let test = undelivered(&world.state)[0].clone();
     assert_eq!((test.kind, test.detail.as_str()), (Kind::Test, "drill"));
-    let again = world.say(Command::TestAlert(TestAlert { note: "twice".into() }));
+    let again = world.propose(Command::TestAlert(TestAlert { note: "twice".into() }));
     assert!(matches!(again.outcome, Err(Refusal::AlreadyExists(_))), "{:?}", again.outcome);
     for _ in 0..59 {
-        leader.hears(&world);
+        leader.receive_heartbeats(&world);
         assert_eq!(leader.after(&mut world, 1_000), None);
     }
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let over = leader.after(&mut world, 1_000).expect("the test alert resolves");
     assert_eq!(over.resolved, [test.id]);
 }
@@ -469,10 +469,10 @@ fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
 fn raised_and_resolved_alerts_are_delivered_in_order() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
-        world.say_as(Actor::Controller, Command::ReportAlerts(ReportAlerts { raised, resolved }));
+        world.propose_as(Actor::Controller, Command::ReportAlerts(ReportAlerts { raised, resolved }));
     };
     let tell = |world: &mut TestCluster, through: Revision| {
-        world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through })).outcome
+        world.propose_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through })).outcome
     };
     let subjects = |world: &TestCluster| -> Vec<String> {
         undelivered(&world.state).iter().map(|alert| alert.subject.clone()).collect()
@@ -507,7 +507,7 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
         (0..OPEN_MAX - 1).map(|serial| raised(serial, Kind::OperationStuck)).collect();
     for part in many.chunks(200) {
         let command = ReportAlerts { raised: part.to_vec(), resolved: Vec::new() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
     }
     let mut evaluation = AlertEvaluation::default();
     for new in [raised(9_001, Kind::CredentialOverdue), raised(9_002, Kind::PostgresDown)] {
@@ -523,13 +523,13 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     assert_eq!(report.raised, [raised(9_002, Kind::PostgresDown)]);
 
     let too_many = ReportAlerts { raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX], resolved: Vec::new() };
-    let refused = world.say_as(Actor::Controller, Command::ReportAlerts(too_many)).outcome;
+    let refused = world.propose_as(Actor::Controller, Command::ReportAlerts(too_many)).outcome;
     assert!(matches!(refused, Err(Refusal::BadField { .. })), "{refused:?}");
 
     for part in many.chunks(200) {
         let command =
             ReportAlerts { raised: Vec::new(), resolved: part.iter().map(RaisedAlert::id).collect() };
-        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
@@ -541,12 +541,12 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
                 raised: part.iter().filter(|_| !resolved).cloned().collect(),
                 resolved: part.iter().filter(|_| resolved).map(RaisedAlert::id).collect(),
             };
-            world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
+            world.propose_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
         }
     };
     begin(&mut world, false);
     let through = world.state.revision;
-    world.say_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
+    world.propose_as(Actor::Controller, Command::MarkDelivered(MarkDelivered { through }));
     begin(&mut world, true);
     assert_eq!(undelivered(&world.state).len(), many.len());
 }
@@ -558,7 +558,7 @@ fn a_groups_alert_shows_the_highest_transaction_id_age_among_recent_measurements
     let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);
     leader.stats.insert(charite.clone(), aged(&world, 1_600_000_000));
     world.now += 60_001;
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     leader.stats.insert(cho_ray, aged(&world, 300_000_000));
     leader.stats.insert(bach_mai.clone(), aged(&world, 410_000_000));
     let evaluation = leader.sees(&world);
@@ -577,7 +577,7 @@ fn a_sequences_alert_names_its_column_and_stays_open_until_the_tenant_is_checked
 
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
-    leader.hears(&world);
+    leader.receive_heartbeats(&world);
     let mut check = |world: &mut TestCluster, percent: Option<u8>| {
         let usage = |percent| Usage {
             sequence: "public.s".into(),

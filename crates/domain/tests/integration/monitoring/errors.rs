@@ -232,7 +232,7 @@ fn each_tenant_has_its_own_cause_and_a_newly_failing_tenant_is_reported_first() 
         let mut evaluation = AlertEvaluation::default();
         alert_rules::errors::evaluate(&mut evaluation, &world.state, &reports, now);
         let command = alert_rules::delta(&world.state, &evaluation, &mut memory, now)?;
-        world.say_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::ReportAlerts(command)).outcome.unwrap();
         let open = &world.state.alerts[&alert::id(Kind::ApplicationErrors, "vn-1")];
         let names = open.names(&world.state);
         Some((open.changed_at, open.message(&names), open.message_about(&names, &tenant(), true)))

@@ -45,7 +45,7 @@ fn tell_at(
     let command = delta(&world.state, &name(agent), held, tried)?;
     world.now += 1;
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
-    Some(world.say_as(actor, Command::ReportReadiness(command)))
+    Some(world.propose_as(actor, Command::ReportReadiness(command)))
 }
 
 fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
@@ -133,8 +133,8 @@ fn a_tenant_is_not_ready_while_its_instance_has_a_later_epoch_than_the_registry(
     assert!(tell_at(&mut world, "vn-1", epoch, comes_in()).is_none());
     tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
     assert_eq!(unready(&world, 1).unwrap().0, Cause::Epoch);
-    world.say(Command::FenceGroup { group: name("vn-1") });
-    world.say(Command::UnfenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::UnfenceGroup { group: name("vn-1") });
     tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
     assert_eq!(unready(&world, 1), None);
 }
@@ -155,23 +155,23 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     };
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
-    let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
+    let applied = world.propose_as(actor(), Command::ReportReadiness(order(epoch, 3)));
     assert!(
         applied.outcome.is_ok() && applied.record.is_none(),
         "a report on another agent's tenant is ignored"
     );
     let late = order(epoch, 1);
-    world.say(Command::FenceGroup { group: name("vn-1") });
-    let applied = world.say_as(actor(), Command::ReportReadiness(late));
+    world.propose(Command::FenceGroup { group: name("vn-1") });
+    let applied = world.propose_as(actor(), Command::ReportReadiness(late));
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))), "{:?}", applied.outcome);
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let many = ReportReadiness {
         changes: vec![order(epoch, 1).changes[0].clone(); CHANGES_MAX + 1],
         ..order(epoch, 1)
     };
-    let applied = world.say_as(actor(), Command::ReportReadiness(many));
+    let applied = world.propose_as(actor(), Command::ReportReadiness(many));
     assert!(matches!(applied.outcome, Err(Refusal::BadField { .. })));
-    world.say_as(actor(), Command::ReportReadiness(order(epoch, 1))).outcome.unwrap();
+    world.propose_as(actor(), Command::ReportReadiness(order(epoch, 1))).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(1)].unready.as_ref().unwrap().detail.len(), 200);
 }
 
@@ -179,7 +179,7 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
 fn reports_on_a_suspended_tenant_are_ignored() {
     let mut world = TestCluster::hospital();
     let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-    world.say(suspend);
+    world.propose(suspend);
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused))]).is_none());
 }
 
@@ -295,7 +295,7 @@ fn each_problem_has_its_grade() {
     };
     type Change<'a> = &'a dyn Fn(&mut TestCluster, &mut DatabaseMeasurements);
     let cases: [(Change<'_>, (&str, Grade)); 13] = [
-        (&|w, _| drop(w.say(Command::FenceGroup { group: name("vn-1") })), ("serving", Grade::Bad)),
+        (&|w, _| drop(w.propose(Command::FenceGroup { group: name("vn-1") })), ("serving", Grade::Bad)),
         (&|w, _| drop(tell(w, "vn-1", vec![(tenant(1), not(Cause::Full))])), ("ready", Grade::Bad)),
         (&|_, v| v.tried = None, ("ready", Grade::Unknown)),
         (&|_, v| v.audited = None, ("isolated", Grade::Unknown)),
@@ -326,7 +326,7 @@ fn each_problem_has_its_grade() {
         (
             &|w, _| {
                 let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-                w.say(suspend);
+                w.propose(suspend);
             },
             ("serving", Grade::Warning),
         ),

@@ -14,7 +14,7 @@ use reeve_domain::relocation::online::{self, Options, plan};
 use reeve_domain::relocation::upgrade::Upgrade;
 use reeve_domain::relocation::{Command as Relocation, consequences, move_tenant};
 use reeve_domain::tenant::database_settings;
-use reeve_domain::tenant::profile::meaning;
+use reeve_domain::tenant::profile::semantics;
 use reeve_domain::values::Slug;
 use reeve_domain::{Command, OperationId, Refusal};
 
@@ -76,7 +76,7 @@ fn with_target(version: &str, pgbackrest_error: &str) -> TestCluster {
         let mut facts = world.state.groups[&agent].members[0].facts.clone();
         facts.postgres_version = version.to_owned();
         facts.software = Some(Software { pgbackrest_error: error.to_owned(), ..Software::default() });
-        world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+        world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
     }
     world
 }
@@ -154,7 +154,7 @@ fn kinds(found: Vec<Consequence>) -> Vec<&'static str> {
 }
 
 fn suspend(world: &mut TestCluster) {
-    world.say(Command::SuspendTenant { tenant: tenant(1), etag: String::new() }).outcome.unwrap();
+    world.propose(Command::SuspendTenant { tenant: tenant(1), etag: String::new() }).outcome.unwrap();
 }
 
 #[test]
@@ -204,7 +204,10 @@ fn an_obstacle_that_the_agent_finds_fails_the_move_unless_the_tenant_is_suspende
         let id = start_move(&mut world, "vn-2", Options::default()).unwrap();
         let plan = plan::Plan { obstacles: vec!["no free slot".to_owned()], ..plan::Plan::default() };
         let report = world.step_report(&id, Outcome::Done).unwrap();
-        world.say_report(Report { result: Some(StepResult::MovePlanned(plan)), ..report }).outcome.unwrap();
+        world
+            .propose_report(Report { result: Some(StepResult::MovePlanned(plan)), ..report })
+            .outcome
+            .unwrap();
         assert_eq!(world.finish(&id), expected);
         let ended = world.op(&id);
         assert_eq!(ended.step(Goal::FreezeWrites).is_some(), expected == Status::Done);
@@ -216,10 +219,10 @@ fn an_obstacle_that_the_agent_finds_fails_the_move_unless_the_tenant_is_suspende
 fn a_setting_that_would_change_for_the_tenant_is_a_consequence() {
     let mut world = archiving();
     let spellings = "timezone=Etc/UTC datestyle=iso,mdy lc_monetary=C.UTF-8 work_mem=8MB";
-    world.say(configure("vn-2", spellings)).outcome.unwrap();
+    world.propose(configure("vn-2", spellings)).outcome.unwrap();
     assert!(of_move(&world, "vn-2", Options::default()).is_empty());
 
-    world.say(configure("vn-1", "timezone=Asia/Ho_Chi_Minh")).outcome.unwrap();
+    world.propose(configure("vn-1", "timezone=Asia/Ho_Chi_Minh")).outcome.unwrap();
     let changed = "other_settings cho-ray: group vn-2 would change timezone from 'Asia/Ho_Chi_Minh' to 'Etc/UTC', \
          because it has an older agent";
     assert_eq!(of_move(&world, "vn-2", Options::default()), [changed]);
@@ -250,9 +253,9 @@ fn an_external_servers_settings_are_compared_and_unknown_ones_are_a_consequence(
         let agent = name("rds-1");
         let mut facts = world.state.groups[&name("rds")].members[0].facts.clone();
         let settings = &mut external::server(&mut facts).settings;
-        settings.extend(meaning::COMPARED.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        settings.extend(semantics::COMPARED.map(|(name, value)| (name.to_owned(), value.to_owned())));
         settings.insert("timezone".to_owned(), zone.to_owned());
-        world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+        world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
         let found = of_move(&world, "rds", Options::default());
         assert!(found.len() == expected && found.iter().all(|one| one.contains(zone)), "{found:?}");
     }
@@ -268,7 +271,7 @@ fn a_move_back_loses_writes_and_is_an_outage_unless_the_tenant_is_suspended() {
     assert_eq!(of(&world), ["data_loss", "offline"]);
     suspend(&mut world);
     assert_eq!(of(&world), ["data_loss"]);
-    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    world.propose(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
     assert_eq!(of(&world), ["data_loss", "other_settings"]);
 }
 
@@ -290,14 +293,14 @@ fn a_recovery_on_a_group_with_other_settings_is_a_consequence() {
         evacuation::Recovery { to: name("vn-2"), method: evacuation::Method::Backup, micros: None };
     let order = evacuation_order(Plan::Recover(recovery), Options::default());
     assert!(consequences::of_evacuation(&world.state, &order).is_empty());
-    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    world.propose(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
     assert_eq!(kinds(consequences::of_evacuation(&world.state, &order)), ["other_settings"]);
 }
 
 #[test]
 fn an_undeleted_tenant_returns_to_its_group_or_other_settings_are_a_consequence() {
     let mut world = archiving();
-    world.say(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
+    world.propose(configure("vn-2", "timezone=Asia/Tokyo")).outcome.unwrap();
     let deletion = world.start_delete(1, false).unwrap();
     assert_eq!(world.finish(&deletion), Status::Done);
     let order = Undelete { tenant: tenant(1), identity: identity(70), accept_differences: Accept::Nothing };
@@ -343,7 +346,7 @@ fn a_copy_or_a_recovery_keeps_the_major_version_or_says_why_not() {
     assert_eq!(kinds(consequences::of_evacuation(&newer.state, &recovery)), ["major_upgrade"]);
 
     let mut older = backed_up("14.9");
-    older.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
+    older.propose(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
     assert_refused(older.backup(copy), "cannot load a dump of version 15");
     let recover = |operation| {
         Backup::Recover(Recover {

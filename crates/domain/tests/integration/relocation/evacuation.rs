@@ -33,7 +33,7 @@ fn lose(world: &mut TestCluster) {
 }
 
 fn fence(world: &mut TestCluster, group: &str) {
-    world.say(Command::FenceGroup { group: name(group) }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name(group) }).outcome.unwrap();
 }
 
 pub fn recovery(method: Method, time_ms: Option<u64>) -> Plan {
@@ -68,7 +68,7 @@ pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     while let Some(group) = evacuation::due(&world.state).pop() {
         let operation = world.next_operation();
         let command = Command::Relocation(Relocation::AdvanceEvacuation(Advance { group, operation }));
-        world.say_as(Actor::Controller, command).outcome.unwrap();
+        world.propose_as(Actor::Controller, command).outcome.unwrap();
     }
     let entries = world.state.evacuations.values().flat_map(|e| &e.tenants);
     let running = entries.filter(|entry| entry.progress == Progress::Running);
@@ -102,7 +102,7 @@ fn set_up(world: &mut TestCluster, agent: &str, is_up: bool) {
     let mut facts = world.state.groups[&name(agent)].members[0].facts.clone();
     facts.postgres_up = is_up;
     let agent = name(agent);
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn drains_move_tenants_to_an_external_group_and_back_even_if_its_agent_changes()
         action: Action::Switchover { target: name("rds-2") },
         reason: String::new(),
     });
-    world.say(switchover).outcome.unwrap();
+    world.propose(switchover).outcome.unwrap();
     let report = world.step_report(&first, Outcome::Done).unwrap();
     assert_eq!(report.agent, name("rds-2"));
     assert_eq!(finish(&mut world), ["bach-mai Move Done", "cho-ray Move Done"]);
@@ -161,7 +161,7 @@ fn drains_move_tenants_to_an_external_group_and_back_even_if_its_agent_changes()
         tenants: Default::default(),
     });
     let uncordon = Command::CordonGroup { group: name("vn-1"), cordoned: false };
-    world.say(uncordon).outcome.unwrap();
+    world.propose(uncordon).outcome.unwrap();
     world.backup(back).unwrap();
     while let Some(operation) = advance(&mut world).pop() {
         assert_eq!(world.finish(&operation), Status::Done);
@@ -344,7 +344,7 @@ fn a_stuck_server_replacement_blocks_the_recovery_until_the_target_group_is_fenc
     let [first] = advance(&mut world).try_into().unwrap();
     world.run_until(&first, Goal::ReplaceServer);
     while let Some(report) = world.step_report(&first, Outcome::Retry) {
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     assert_eq!(world.op(&first).status, Status::Stuck);
     assert_eq!(advance(&mut world), [first]);

@@ -25,7 +25,7 @@ fn cancelled_at(goal: Goal, offline: bool) -> (TestCluster, OperationId) {
     world.run_until(&id, goal);
     world.cancel(&id).outcome.unwrap();
     while let Some(report) = world.step_report(&id, Outcome::Done).filter(|r| r.agent == name("vn-1")) {
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     (world, id)
 }
@@ -33,12 +33,12 @@ fn cancelled_at(goal: Goal, offline: bool) -> (TestCluster, OperationId) {
 fn fence(world: &mut TestCluster, is_fenced: bool) {
     let group = name("vn-2");
     let command = if is_fenced { Command::FenceGroup { group } } else { Command::UnfenceGroup { group } };
-    world.say(command).outcome.unwrap();
+    world.propose(command).outcome.unwrap();
 }
 
 fn supervise(world: &mut TestCluster) {
     for timeout in operation::plan::plan(&world.state, &world.liveness_of(&["vn-1"]), Stamp(world.now)) {
-        world.say_as(Actor::Controller, Command::TimeoutStep(timeout)).outcome.unwrap();
+        world.propose_as(Actor::Controller, Command::TimeoutStep(timeout)).outcome.unwrap();
     }
 }
 

@@ -129,9 +129,9 @@ fn a_target_that_cannot_take_the_tenant_is_refused() {
     ] {
         assert_refused(start(&mut world, Some(to)), why);
     }
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     assert_refused(start(&mut world, None), "reeve group recover");
-    world.say(Command::FenceGroup { group: name("vn-2") });
+    world.propose(Command::FenceGroup { group: name("vn-2") });
     assert_refused(start(&mut world, None), "no other group");
 }
 

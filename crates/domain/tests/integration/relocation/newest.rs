@@ -2,8 +2,8 @@
 
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Source};
-use reeve_domain::cluster::registry_restore::found_store::{self, Inventory};
 use reeve_domain::cluster::registry_restore::ownership::{self, Takeover};
+use reeve_domain::cluster::registry_restore::recovery_store::{self, Inventory};
 use reeve_domain::machine::operation::{Goal, Outcome, Report, Status, StepResult, Task};
 use reeve_domain::relocation::evacuation::{self, Method, Plan, Recovery, Start};
 use reeve_domain::relocation::unknown_databases::Listed;
@@ -43,7 +43,7 @@ fn lose_both(world: &mut TestCluster, loses_registry: bool) {
         world.state = merged(&world.state, Vec::new()).0;
     }
     for group in ["vn-1", "vn-2"] {
-        world.say(Command::FenceGroup { group: name(group) }).outcome.unwrap();
+        world.propose(Command::FenceGroup { group: name(group) }).outcome.unwrap();
     }
     add_target(world, "vn-3");
 }
@@ -93,7 +93,7 @@ fn answer(world: &mut TestCluster, archives: [(u64, Found); 2]) -> Vec<String> {
         };
         let result = Some(StepResult::ArchiveListed(listed));
         let report = Report { result, ..world.step_report(&operation, Outcome::Done).unwrap() };
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
         replayed.push(group);
     }
     replayed
@@ -282,10 +282,10 @@ fn a_backup_that_was_finished_after_the_registrys_backup_is_used_and_never_clean
             let store = world.state.backup_stores[&finished.at.store].clone();
             let backups = [(tenant(1), [finished.at.id.clone()].into())].into();
             let inventory = Inventory { url: store.url.clone(), backups, ..Inventory::default() };
-            let unlisted = found_store::unlisted_backups(&world.state, &tenant(1), &inventory);
+            let unlisted = recovery_store::unlisted_backups(&world.state, &tenant(1), &inventory);
             assert_eq!(unlisted, [finished.at.id.clone()]);
             let archives = world.state.wal_archives.clone();
-            found_store::adopt(&mut world.state, &store, None, &inventory, vec![finished.clone()]);
+            recovery_store::adopt(&mut world.state, &store, None, &inventory, vec![finished.clone()]);
             world.state.wal_archives = archives;
         }
         lose_both(&mut world, true);
@@ -311,7 +311,7 @@ fn groups_that_an_earlier_recovery_emptied_stay_retired_and_are_not_replayed_aga
     assert!(["vn-1", "vn-2"].iter().all(|group| evacuation::is_retired(&world.state, &name(group))));
 
     // vn-3 is lost before its first base backup.
-    world.say(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
     add_target(&mut world, "vn-4");
     start(&mut world, "vn-3", "vn-4");
     assert_eq!(answer(&mut world, archives), [""; 0]);

@@ -147,13 +147,13 @@ fn hold_order(world: &TestCluster, id: &OperationId, hold: bool) -> SetHold {
 
 fn set_hold(world: &mut TestCluster, id: &OperationId, hold: bool) -> Applied {
     let order = hold_order(world, id, hold);
-    let applied = world.say(Command::Relocation(Relocation::SetMoveHold(order)));
+    let applied = world.propose(Command::Relocation(Relocation::SetMoveHold(order)));
     assert_eq!(applied.outcome.as_ref().err(), None);
     applied
 }
 
 fn step(world: &mut TestCluster, id: &OperationId, outcome: Outcome) -> Applied {
-    let applied = world.say_report(world.step_report(id, outcome).unwrap());
+    let applied = world.propose_report(world.step_report(id, outcome).unwrap());
     assert_eq!(applied.outcome.as_ref().err(), None);
     applied
 }
@@ -179,7 +179,7 @@ fn report_facts(world: &mut TestCluster, agent: &str, change: impl FnOnce(&mut F
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     change(&mut facts);
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// Returns heartbeats from vn-1 and vn-2. The agent that runs the open step also reports progress on that step.
@@ -206,7 +206,7 @@ fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) 
 fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
     let mut last = None;
     for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
-        last = Some(world.say_as(Actor::Controller, Command::TimeoutStep(timeout)));
+        last = Some(world.propose_as(Actor::Controller, Command::TimeoutStep(timeout)));
     }
     last
 }
@@ -260,7 +260,7 @@ fn a_step_without_its_result_is_refused() {
             Some(StepResult::BackupTaken(taken)) => taken.slot_lsn = 0,
             other => *other = None,
         }
-        assert_refused(world.say_report(report).outcome, "is required");
+        assert_refused(world.propose_report(report).outcome, "is required");
     }
     assert_eq!(online::of(world.op(&id)).unwrap().verifier, VERIFIER);
 }
@@ -353,7 +353,7 @@ fn the_plan_decides_whether_a_move_runs_online_runs_offline_or_fails() {
             result: Some(StepResult::MovePlanned(plan.clone())),
             ..world.step_report(&id, Outcome::Done).unwrap()
         };
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
         assert_eq!(online::of(world.op(&id)).unwrap().plan, Some(plan));
         match expected {
             Ok(goal) => {
@@ -398,7 +398,7 @@ fn the_switch_waits_for_the_maintenance_window_or_for_an_operator() {
     ] {
         let (mut world, id) = following(Options { switch_mode, ..AUTOMATIC });
         let window = Window::parse("02:00-03:00").unwrap();
-        world.say(set_policy("vn-1", vec![Edit::Window(Some(window))])).outcome.unwrap();
+        world.propose(set_policy("vn-1", vec![Edit::Window(Some(window))])).outcome.unwrap();
         assert!(waits_for(&world, &id).contains(expected));
         set_hold(&mut world, &id, true);
         assert_eq!(resolution(&world).is_switching(), expected.is_empty());
@@ -640,9 +640,9 @@ fn during_a_move_a_tenant_can_be_suspended_but_its_password_cannot_be_rotated() 
         turn: reeve_domain::machine::operation::SchedulingOptions { queue: true, ..Default::default() },
     };
     let advice = format!("reeve op cancel {id}");
-    assert_refused(world.say(Command::RotateCredential(leaked)).outcome, &advice);
+    assert_refused(world.propose(Command::RotateCredential(leaked)).outcome, &advice);
     let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-    world.say(suspend).outcome.unwrap();
+    world.propose(suspend).outcome.unwrap();
     assert_eq!(world.finish(&id), Status::Done);
     let moved = resolution(&world);
     assert_eq!((moved.group, moved.status), (name("vn-2"), tenants::Status::Suspended));
@@ -673,7 +673,7 @@ fn a_registry_restore_unpauses_clients_and_refuses_the_agents_earlier_hold_reque
 fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
     let (mut world, id) = following(AUTOMATIC);
     set_hold(&mut world, &id, true);
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     let recover = |operation| {
         backup::Command::Recover(backup::restore::Recover {
             tenant: tenant(1),
@@ -707,7 +707,7 @@ fn a_move_is_stalled_only_if_it_cannot_apply_changes_or_catch_up_or_switch() {
         let inputs = AlertInputs {
             liveness: &at_work(&world, &id, moving),
             stats: &Default::default(),
-            census: &TenantCounts::of(&world.state),
+            tenant_counts: &TenantCounts::of(&world.state),
         };
         let found = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now));
         let stalled = found.wrong.into_values().find(|one| one.kind == alert::Kind::MoveStalled);
@@ -759,13 +759,13 @@ fn an_imports_pause_ends_at_the_activation_after_which_nothing_undoes_it() {
     world.run_until(&id, Goal::ReceiveChanges);
     let mut report = world.step_report(&id, Outcome::Done).unwrap();
     report.result = Some(StepResult::SourceClosed(700));
-    assert_eq!(world.say_report(report).outcome.as_ref().err(), None);
+    assert_eq!(world.propose_report(report).outcome.as_ref().err(), None);
 
     world.run_until(&id, Goal::DropSideDatabase);
     assert_eq!(world.state.tenants[&tenant(9)].status, tenants::Status::Active);
     assert!(online::of(world.op(&id)).unwrap().paused_ms() >= Some(700));
     let cancel = operation::Cancel { operation: id.clone(), reason: String::new() };
-    assert!(world.say(Command::CancelOperation(cancel)).outcome.is_err());
+    assert!(world.propose(Command::CancelOperation(cancel)).outcome.is_err());
     step(&mut world, &id, Outcome::Failed);
     assert_eq!(world.op(&id).status, Status::Done);
     assert_eq!(world.state.tenants[&tenant(9)].status, tenants::Status::Active);

@@ -30,7 +30,7 @@ fn recovering() -> TestCluster {
 
 /// Fences vn-2 as if that group were lost, and starts to recover its tenants into vn-3.
 fn recover_again(world: &mut TestCluster) -> OperationId {
-    world.say(Command::FenceGroup { group: name("vn-2") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("vn-2") }).outcome.unwrap();
     let command = Start {
         options: None,
         measured_bytes: Default::default(),

@@ -41,7 +41,7 @@ fn lose_empty_group(world: &mut TestCluster) {
     world.up("vn-3", true);
     let archived = report(world, "vn-3", &[(0, world.now)]);
     send(world, archived);
-    world.say(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
 }
 
 /// Starts the recovery of vn-3, and returns the operations that then run.
@@ -80,7 +80,7 @@ fn report_listing(world: &mut TestCluster, operation: &OperationId, databases: &
     };
     let result = Some(StepResult::ArchiveListed(listed));
     let report = Report { result, ..world.step_report(operation, Outcome::Done).unwrap() };
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
 }
 
 fn start_reclaim(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
@@ -189,7 +189,7 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
         while let Some(report) = world.step_report(&operation, Outcome::Done) {
             let (step, direction) = world.op(&operation).open_step().unwrap();
             assert_eq!((step.goal, direction), (Goal::AddHbaRules, Direction::Undo));
-            world.say_report(report).outcome.unwrap();
+            world.propose_report(report).outcome.unwrap();
         }
         assert_eq!(world.op(&operation).status, Status::Undone);
         assert!(!world.state.tenants.contains_key(&tenant(LATE)));
@@ -255,7 +255,7 @@ fn a_recovery_continues_if_the_archive_cannot_be_listed() {
     let [operation] = advance(&mut world).try_into().unwrap();
     world.run_until(&operation, Goal::ListArchive);
     let report = world.step_report(&operation, Outcome::Failed).unwrap();
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(finish(&mut world), ["cho-ray Archive Done"]);
     assert!(!unknown_databases::is_listed(current(&world)));
 }
@@ -326,15 +326,15 @@ fn a_tenant_that_was_being_created_is_recovered_if_its_database_is_complete() {
     for (target, marker_code, expected) in cases {
         let mut world = archiving();
         // Place the tenant on vn-1.
-        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: true }).outcome.unwrap();
+        world.propose(Command::CordonGroup { group: name("vn-2"), cordoned: true }).outcome.unwrap();
         world.create(LATE, "late", "vn", None).outcome.unwrap();
-        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: false }).outcome.unwrap();
+        world.propose(Command::CordonGroup { group: name("vn-2"), cordoned: false }).outcome.unwrap();
         let mut pinned = world.state.tenant(&tenant(LATE)).unwrap().clone();
         pinned.schema.target = target;
         world.state.tenants.insert(tenant(LATE), pinned.into());
         let archived = report(&world, "vn-1", &[(0, world.now)]);
         send(&mut world, archived);
-        world.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
+        world.propose(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
         let from = world.state.revision.next();
         world.state.revision_bumps.push(RevisionBump { from, to: from });
         world.state.cluster.version = RELEASE_0_4;

@@ -52,7 +52,7 @@ fn report(world: &mut TestCluster, agent: &str, version: &str, software: Option<
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     (facts.postgres_version, facts.software) = (version.to_owned(), software);
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// A region that archives WAL. vn-1 runs PostgreSQL 15 and has the tenants cho-ray (1) and bach-mai (2). vn-2 runs 18.
@@ -65,7 +65,7 @@ fn two_versions() -> TestCluster {
 
 fn cordon(world: &mut TestCluster, group: &str, cordoned: bool) {
     let group = name(group);
-    world.say(Command::CordonGroup { group, cordoned }).outcome.unwrap();
+    world.propose(Command::CordonGroup { group, cordoned }).outcome.unwrap();
 }
 
 fn current(world: &TestCluster) -> &Evacuation {
@@ -235,7 +235,7 @@ fn a_tenant_can_move_back_to_the_older_version_while_its_source_database_is_kept
     world.run_until(&back, Goal::FreezeWrites);
     let mut frozen = world.step_report(&back, Outcome::Done).unwrap();
     frozen.result = Some(StepResult::SequencesRead(vec![Sequence::default()]));
-    world.say_report(frozen).outcome.unwrap();
+    world.propose_report(frozen).outcome.unwrap();
     world.run_until(&back, Goal::SwapDatabase);
     assert_eq!(sequences(&world), 1);
     assert_eq!(world.finish(&back), Status::Done);

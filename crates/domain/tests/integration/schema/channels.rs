@@ -34,7 +34,7 @@ fn pushed_world() -> TestCluster {
 
 fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String, Refusal> {
     let command = Create { channel: name(channel), target, ..world.order(1, "cho-ray", "vn", None) };
-    world.say(Command::CreateTenant(command)).outcome?;
+    world.propose(Command::CreateTenant(command)).outcome?;
     Ok(world.state.tenants[&TenantId::from_random(1)].placement.group.to_string())
 }
 
@@ -73,7 +73,7 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
         if flags.contains("applied-2") {
             create(&mut world, "ehr", 2).unwrap();
             while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
-                world.say_report(Report { schema_version: 2, ..report }).outcome.unwrap();
+                world.propose_report(Report { schema_version: 2, ..report }).outcome.unwrap();
             }
         }
         let push = Push {
@@ -108,7 +108,7 @@ fn a_first_push_must_include_the_versions_that_tenants_applied_from_an_agents_fo
     create(&mut world, "ehr", 0).unwrap();
     while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
         let report = Report { schema_version: 3, ..report };
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     let refusal = world.push("x y", push_of("x y")).unwrap_err().to_string();
     assert!(refusal.contains("tenant cho-ray has version 3"), "{refusal}");
@@ -160,13 +160,13 @@ fn only_chunks_of_new_files_are_needed() {
 #[test]
 fn unused_chunks_are_dropped_after_an_hour() {
     let mut world = pushed_world();
-    world.say(upload("x y"));
+    world.propose(upload("x y"));
     world.now += UNUSED_KEEP_MS - 1;
     let replace = Push { replace: true, ..push_of("a c e2") };
     world.push("e2 y", replace).unwrap();
     assert_eq!(stored_chunks(&world), "a c e e2 x y");
     world.now += 1;
-    world.say(upload("z"));
+    world.propose(upload("z"));
     assert_eq!(stored_chunks(&world), "a c e e2 y z");
     world.now += UNUSED_KEEP_MS;
     world.push("", push_of("a c e2 z")).unwrap();
@@ -178,7 +178,7 @@ fn storage_is_limited_and_expired_chunks_make_room() {
     let mut world = pushed_world();
     for size in [0, CHUNK_BYTES_MAX + 1] {
         let chunks = vec![Chunk::new(vec![7; size])];
-        let refused = world.say(Command::UploadSchemaChunks(Upload { chunks })).outcome;
+        let refused = world.propose(Command::UploadSchemaChunks(Upload { chunks })).outcome;
         assert!(refused.unwrap_err().to_string().starts_with("chunks[0]: "));
     }
     // Fill `schema_chunks` to its limit with clones of one chunk. The clones share their bytes, so the test needs
@@ -190,9 +190,9 @@ fn storage_is_limited_and_expired_chunks_make_room() {
     for number in 0..STORED_BYTES_MAX / CHUNK_BYTES_MAX {
         world.state.schema_chunks.insert(schema::ChunkHash(digest::of(&number)), filler.clone());
     }
-    assert!(world.say(upload("x")).outcome.unwrap_err().to_string().contains("at most 256 MiB"));
+    assert!(world.propose(upload("x")).outcome.unwrap_err().to_string().contains("at most 256 MiB"));
     world.now += UNUSED_KEEP_MS;
-    world.say(upload("x")).outcome.unwrap();
+    world.propose(upload("x")).outcome.unwrap();
 
     for number in 1..=schema::CHANNELS_MAX {
         let push = Push { channel: name(&format!("c{number}")), ..push_of("a") };
@@ -259,7 +259,7 @@ fn an_agents_unusable_folder_is_ignored_if_the_channel_was_pushed() {
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.unusable_channels = [(name("ehr"), "version 2 is missing".to_owned())].into();
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
     assert_eq!(create(&mut world, "ehr", 0).unwrap(), "vn-1");
 }
 
@@ -267,7 +267,7 @@ fn an_agents_unusable_folder_is_ignored_if_the_channel_was_pushed() {
 fn schemas_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_keep() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::RELEASE_0_1 - 1;
-    let refused = [world.say(upload("a")), world.say(Command::PushSchema(push_of("a")))];
+    let refused = [world.propose(upload("a")), world.propose(Command::PushSchema(push_of("a")))];
     for applied in refused {
         assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }
@@ -287,7 +287,7 @@ fn a_long_migration_error_is_truncated_only_before_cluster_version_9() {
         world.state.cluster.version = cluster_version;
         create(&mut world, "ehr", 0).unwrap();
         let report = world.report_of(&world.operation(1), Outcome::Failed).unwrap();
-        world.say_report(Report { error: "e".repeat(1_500), ..report });
+        world.propose_report(Report { error: "e".repeat(1_500), ..report });
         let detail = &world.state.operations[&world.operation(1)].detail;
         assert_eq!(detail.split_once(": ").unwrap().1.len(), kept);
     }

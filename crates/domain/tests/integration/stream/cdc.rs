@@ -11,7 +11,7 @@ use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::stream::cdc::command::{self, Action, Manage};
-use reeve_domain::stream::cdc::report::{self, News, Observations, Observed, Report, Update};
+use reeve_domain::stream::cdc::report::{self, Observations, Observed, Report, ReportBody, Update};
 use reeve_domain::stream::cdc::status::{self, Phase};
 use reeve_domain::stream::cdc::{self, CdcCommand, Position, Sink, Source, Spec, Stream};
 use reeve_domain::stream::webhook;
@@ -55,10 +55,10 @@ pub fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
     Command::Cdc(CdcCommand::Manage(Manage { stream: stream.clone(), tenant: of.map(tenant), action }))
 }
 
-pub fn news(stream: &StreamId, generation: u64, news: News) -> Command {
+pub fn news(stream: &StreamId, generation: u64, body: ReportBody) -> Command {
     Command::Cdc(CdcCommand::Report(Report {
         agent: name("vn-1"),
-        updates: vec![Update { stream: stream.clone(), generation, news }],
+        updates: vec![Update { stream: stream.clone(), generation, body }],
     }))
 }
 
@@ -101,7 +101,7 @@ pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
     for mut member in members.collect::<Vec<_>>() {
         member.facts.steps.extend(steps.iter().map(ToString::to_string));
         let (agent, facts) = (member.name, member.facts);
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
 }
 
@@ -116,7 +116,7 @@ pub fn world() -> TestCluster {
 
 #[track_caller]
 pub fn done(world: &mut TestCluster, command: Command) {
-    world.say(command).outcome.unwrap();
+    world.propose(command).outcome.unwrap();
 }
 
 pub fn streams_of(world: &TestCluster, number: u64) -> Vec<Stream> {
@@ -167,10 +167,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let mut all = vec![
         ("Cdc", create(own(1))),
         ("Cdc.channel", create(masked)),
-        ("Cdc.accepted", news(&id(1), 1, News::Accepted)),
-        ("Cdc.position", news(&id(1), 1, News::Position(at(7, 1)))),
-        ("Cdc.gap", news(&id(1), 1, News::Gap("why".to_owned()))),
-        ("Cdc.refused", news(&id(1), 2, News::Refused("why".to_owned()))),
+        ("Cdc.accepted", news(&id(1), 1, ReportBody::Accepted)),
+        ("Cdc.position", news(&id(1), 1, ReportBody::Position(at(7, 1)))),
+        ("Cdc.gap", news(&id(1), 1, ReportBody::Gap("why".to_owned()))),
+        ("Cdc.refused", news(&id(1), 2, ReportBody::Refused("why".to_owned()))),
         ("Cdc.pause", of_own(Action::Pause)),
         ("Cdc.resume", of_own(Action::Resume)),
         ("Cdc.resnapshot", of_own(Action::Resnapshot)),
@@ -183,36 +183,39 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 /// Adds the commands of change streams to the sample log that `crate::full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
-    world.say(allow_loopback(true));
+    world.propose(allow_loopback(true));
     let tenants: Vec<_> = world.state.tenants.values().cloned().collect();
     for (number, tenant) in (10..).step_by(2).zip(tenants) {
         let agent = world.state.groups[&tenant.placement.group].primary.clone();
-        for (number, news) in
-            [(number, News::Position(at(7, 1))), (number + 1, News::Refused("why".to_owned()))]
+        for (number, body) in
+            [(number, ReportBody::Position(at(7, 1))), (number + 1, ReportBody::Refused("why".to_owned()))]
         {
             let mut spec = spec(number, Source::Tenant(tenant.id.clone()));
             spec.sink.region = tenant.regions[0].clone();
-            world.say(create(spec));
-            let updates = vec![Update { stream: id(number), generation: 1, news }];
+            world.propose(create(spec));
+            let updates = vec![Update { stream: id(number), generation: 1, body }];
             let agent = agent.clone();
-            world.say(Command::Cdc(CdcCommand::Report(Report { agent, updates })));
+            world.propose(Command::Cdc(CdcCommand::Report(Report { agent, updates })));
         }
     }
     assert!(!world.state.cdc.streams.is_empty());
     announce_steps(world, &[cdc::EDIT_CAPABILITY]);
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
 #[test]
 fn creating_a_stream_checks_the_host_the_region_the_agents_and_the_limits() {
     let mut old = cluster();
-    assert_refused(old.say(create(own(1))).outcome, "not an allowed host");
+    assert_refused(old.propose(create(own(1))).outcome, "not an allowed host");
     done(&mut old, allow_loopback(true));
-    assert_refused(old.say(create(own(1))).outcome, "upgrade agent vn-1");
+    assert_refused(old.propose(create(own(1))).outcome, "upgrade agent vn-1");
     upgrade_agents(&mut old);
-    assert_refused(old.say(create(of_channel(1))).outcome, "charite does not allow its data in region vn");
+    assert_refused(
+        old.propose(create(of_channel(1))).outcome,
+        "charite does not allow its data in region vn",
+    );
 
     let mut world = world();
     let in_region = |region: &str| {
@@ -228,7 +231,7 @@ fn creating_a_stream_checks_the_host_the_region_the_agents_and_the_limits() {
         (spec(1, Source::Channel(name("lab"))), "no channel lab"),
         (spec(1, Source::Tenant(tenant(2))), "is suspended"),
     ] {
-        assert_refused(world.say(create(spec)).outcome, why);
+        assert_refused(world.propose(create(spec)).outcome, why);
     }
     assert!(world.state.cdc.is_empty());
     let default = |source| command::default_region(&world.state, &source);
@@ -238,12 +241,12 @@ fn creating_a_stream_checks_the_host_the_region_the_agents_and_the_limits() {
     for number in 0..cdc::PER_CHANNEL_MAX as u64 {
         done(&mut world, create(of_channel(number)));
     }
-    assert_refused(world.say(create(of_channel(0))).outcome, "exists already");
-    assert_refused(world.say(create(of_channel(99))).outcome, "which is the limit");
+    assert_refused(world.propose(create(of_channel(0))).outcome, "exists already");
+    assert_refused(world.propose(create(of_channel(99))).outcome, "which is the limit");
     for number in 2 * cdc::PER_CHANNEL_MAX..cdc::PER_GROUP_MAX {
         done(&mut world, create(own(number as u64)));
     }
-    assert_refused(world.say(create(own(999))).outcome, "at most 100 streams");
+    assert_refused(world.propose(create(own(999))).outcome, "at most 100 streams");
     world.create(4, "hue", "vn", None);
     assert_held(&world, 4, Phase::Paused, "provisioning", false);
     world.finish(&OperationId::from_random(4));
@@ -296,7 +299,7 @@ fn a_refused_stream_is_recorded_as_refused_and_does_not_raise_the_wal_level() {
         done(&mut world, create(spec));
         assert!(has(&world, false) && !has(&world, true));
         let stream = streams_of(&world, 1).remove(0).id;
-        done(&mut world, news(&stream, 1, News::Refused("no table".to_owned())));
+        done(&mut world, news(&stream, 1, ReportBody::Refused("no table".to_owned())));
         let cdc = &world.state.cdc;
         assert!(cdc.definitions.is_empty() && cdc.streams.is_empty());
         assert_eq!(cdc.refused.last().unwrap().id, id(number));
@@ -304,8 +307,8 @@ fn a_refused_stream_is_recorded_as_refused_and_does_not_raise_the_wal_level() {
 
     done(&mut world, create(of_channel(3)));
     let [first, second] = [1, 2].map(|number| streams_of(&world, number).remove(0).id);
-    done(&mut world, news(&first, 1, News::Accepted));
-    done(&mut world, news(&second, 1, News::Refused("no table".to_owned())));
+    done(&mut world, news(&first, 1, ReportBody::Accepted));
+    done(&mut world, news(&second, 1, ReportBody::Refused("no table".to_owned())));
     assert!(has(&world, true));
     assert_eq!(world.state.cdc.streams.len(), 3, "a running stream is not removed");
 }
@@ -337,10 +340,10 @@ fn only_significant_changes_in_the_primarys_report_are_committed() {
         let planned = report::plan(&world.state, &name(agent), &observed, Stamp(start + after_ms));
         assert_eq!(planned.is_some(), is_committed, "{observed:?}");
         if let Some(planned) = planned {
-            assert!(world.say(Command::Cdc(CdcCommand::Report(planned))).record.is_some());
+            assert!(world.propose(Command::Cdc(CdcCommand::Report(planned))).record.is_some());
         }
     }
-    assert!(world.say(news(&id(1), 1, News::Position(at(99, 2)))).record.is_none());
+    assert!(world.propose(news(&id(1), 1, ReportBody::Position(at(99, 2)))).record.is_none());
     let stream = streams_of(&world, 1).remove(0);
     assert_eq!((stream.generation, stream.gap.as_str(), stream.position), (2, "lost", None));
 }
@@ -392,11 +395,11 @@ fn a_stream_that_is_no_longer_allowed_to_send_is_shown_as_stopped_or_paused() {
     let mut evaluation = AlertEvaluation::default();
     alert_rules::streams::evaluate(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
     assert!(evaluation.wrong.is_empty(), "pausing a stopped stream clears its alert");
-    assert!(world.say(manage(&id(1), None, Action::Pause)).record.is_none());
-    assert_refused(world.say(manage(&third, Some(3), Action::Resume)).outcome, "resume that");
-    assert_refused(world.say(manage(&third, Some(3), Action::Delete)).outcome, "pause it");
+    assert!(world.propose(manage(&id(1), None, Action::Pause)).record.is_none());
+    assert_refused(world.propose(manage(&third, Some(3), Action::Resume)).outcome, "resume that");
+    assert_refused(world.propose(manage(&third, Some(3), Action::Delete)).outcome, "pause it");
     for (stream, of) in [(&third, Some(1)), (&third, None), (&id(1), Some(1)), (&id(9), None)] {
-        let refused = world.say(manage(stream, of, Action::Pause)).outcome;
+        let refused = world.propose(manage(stream, of, Action::Pause)).outcome;
         assert_eq!(refused, Err(Refusal::StreamNotFound(stream.to_string())));
     }
     done(&mut world, manage(&id(1), None, Action::Delete));
@@ -408,7 +411,7 @@ fn a_stream_is_healthy_only_with_a_recent_report_from_the_primary() {
     let mut world = world();
     done(&mut world, create(own(1)));
     assert_eq!(shown(&world, 1, seen(Phase::Streaming), 60_000).0, Phase::Pending);
-    done(&mut world, news(&id(1), 1, News::Accepted));
+    done(&mut world, news(&id(1), 1, ReportBody::Accepted));
     let with = |change: fn(&mut Observed)| {
         let mut report = seen(Phase::Streaming);
         change(&mut report);
@@ -438,7 +441,7 @@ fn a_stream_is_healthy_only_with_a_recent_report_from_the_primary() {
 fn a_deletion_loses_changes_unless_the_stream_is_known_to_keep_up() {
     let mut world = world();
     done(&mut world, create(own(1)));
-    done(&mut world, news(&id(1), 1, News::Accepted));
+    done(&mut world, news(&id(1), 1, ReportBody::Accepted));
     let loses = |number, report: Observed, now| {
         cdc::unsent::of_deletion(&world.state, &tenant(number), &[(id(1), report)].into(), Stamp(now))
             .is_some()
@@ -454,7 +457,7 @@ fn a_deletion_loses_changes_unless_the_stream_is_known_to_keep_up() {
 fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the_stream() {
     let mut world = world();
     done(&mut world, create(own(1)));
-    done(&mut world, news(&id(1), 1, News::Position(at(7, 1))));
+    done(&mut world, news(&id(1), 1, ReportBody::Position(at(7, 1))));
     let generation = |world: &TestCluster| {
         let stream = streams_of(world, 1).remove(0);
         assert_eq!(stream.position, None);
@@ -587,7 +590,7 @@ fn a_warning_names_the_standby_that_is_not_ready_and_the_remedy() {
 
     let mut world = world();
     done(&mut world, create(own(1)));
-    done(&mut world, news(&id(1), 1, News::Position(at(5, 1))));
+    done(&mut world, news(&id(1), 1, ReportBody::Position(at(5, 1))));
     let (world, slot) = (world.with_standbys(), format!("reeve_{}_1", id(1)));
     // Columns: the primary's PostgreSQL version, a setting of the standby vn-2, whether vn-2's agent is up to date,
     // whether vn-2 has the replication slot, and the expected warning.

@@ -7,7 +7,7 @@ use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::secret::{Parts, Sealed};
 use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::edit::{self, Edit, Edits};
-use reeve_domain::stream::cdc::report::{self, News, Observations, Observed};
+use reeve_domain::stream::cdc::report::{self, Observations, Observed, ReportBody};
 use reeve_domain::stream::cdc::status::{self, Phase};
 use reeve_domain::stream::cdc::{self, CdcCommand, Spec, last_event};
 use reeve_domain::{Command, Stamp};
@@ -92,13 +92,13 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let edited =
         Spec { tables: vec!["public.visit".to_owned()], former_secret_until: Some(Stamp(9)), ..spec.clone() };
     let edit = Box::new(Edit { spec: edited, base: 0 });
-    let checked = News::Checked { proposal: 5, error: "why".to_owned() };
+    let checked = ReportBody::Checked { proposal: 5, error: "why".to_owned() };
     vec![
         ("Cdc.credentials", create(spec)),
         ("Cdc.edit", Command::Cdc(CdcCommand::Edit(edit))),
         ("Cdc.checked", news(&id(3), 1, checked)),
-        ("Cdc.applied", news(&id(3), 1, News::Applied(5))),
-        ("Cdc.ended", news(&id(3), 2, News::Ended)),
+        ("Cdc.applied", news(&id(3), 1, ReportBody::Applied(5))),
+        ("Cdc.ended", news(&id(3), 2, ReportBody::Ended)),
         ("Cdc.expire", Command::Cdc(CdcCommand::Expire)),
     ]
 }
@@ -129,7 +129,7 @@ fn an_edit_of_the_table_list_takes_effect_atomically_once_the_agent_has_checked_
     let stale = edit(&world, |spec| spec.former_secret_until = Some(Stamp(9)));
     check(&mut world, &id(1), number, "");
     hashes.push(hash(&world));
-    assert_refused(world.say(stale).outcome, "edited meanwhile");
+    assert_refused(world.propose(stale).outcome, "edited meanwhile");
     assert_eq!(spec_of(&world).sink.url, "http://localhost:10");
     assert_eq!((edits(&world).in_force, earlier(&world, 1)), (number, vec![String::new()]));
 
@@ -186,7 +186,7 @@ fn earlier_rules_are_bounded_and_a_new_snapshot_frees_them() {
         let number = propose(&mut world, table(&format!("t{count}")));
         check(&mut world, &id(1), number, "");
     }
-    assert_refused(world.say(edit(&world, table("more"))).outcome, "reeve cdc resnapshot");
+    assert_refused(world.propose(edit(&world, table("more"))).outcome, "reeve cdc resnapshot");
     propose(&mut world, |spec| spec.sink.url = "http://localhost:10".to_owned());
     done(&mut world, manage(&id(1), Some(1), Action::Resnapshot));
     assert!(edits(&world).earlier.is_empty());
@@ -196,7 +196,7 @@ fn earlier_rules_are_bounded_and_a_new_snapshot_frees_them() {
     };
     let number = propose(&mut world, large(1));
     check(&mut world, &id(1), number, "");
-    assert_refused(world.say(edit(&world, large(2))).outcome, "let it catch up");
+    assert_refused(world.propose(edit(&world, large(2))).outcome, "let it catch up");
     report(&mut world, &id(1), |seen| seen.applied_edit = number);
     propose(&mut world, large(2));
 }
@@ -205,7 +205,7 @@ fn earlier_rules_are_bounded_and_a_new_snapshot_frees_them() {
 fn an_edit_is_validated_like_a_new_stream_and_needs_upgraded_agents() {
     let mut old = world();
     done(&mut old, create(own(1)));
-    assert_refused(old.say(edit(&old, table("a"))).outcome, "upgrade agent vn-1");
+    assert_refused(old.propose(edit(&old, table("a"))).outcome, "upgrade agent vn-1");
     let needs_new: [fn(&mut Spec); 4] = [
         |spec| spec.credentials = vec!["ca".to_owned()],
         |spec| spec.sink.url = "nats://localhost:1,localhost:2/ehr".to_owned(),
@@ -215,7 +215,7 @@ fn an_edit_is_validated_like_a_new_stream_and_needs_upgraded_agents() {
     for change in needs_new {
         let mut spec = own(2);
         change(&mut spec);
-        assert_refused(old.say(create(spec)).outcome, "upgrade agent vn-1");
+        assert_refused(old.propose(create(spec)).outcome, "upgrade agent vn-1");
     }
 
     let mut world = running(own(1));
@@ -226,10 +226,10 @@ fn an_edit_is_validated_like_a_new_stream_and_needs_upgraded_agents() {
         ("http://localhost:9", "us", "no region us"),
     ] {
         let command = edit(&world, |spec| (spec.sink.url, spec.sink.region) = (url.to_owned(), name(region)));
-        assert_refused(world.say(command).outcome, why);
+        assert_refused(world.propose(command).outcome, why);
     }
     let of_another = edit(&world, |spec| spec.source = cdc::Source::Tenant(tenant(2)));
-    assert_refused(world.say(of_another).outcome, "no stream");
+    assert_refused(world.propose(of_another).outcome, "no stream");
 
     // A stopped stream is not sent to any agent, so no agent can check an edit. The edit therefore takes effect at
     // once.
@@ -294,7 +294,7 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
     assert!(world.state.cdc.is_empty());
 
     let mut world = deleted();
-    assert!(world.say(Command::Cdc(CdcCommand::Expire)).record.is_none());
+    assert!(world.propose(Command::Cdc(CdcCommand::Expire)).record.is_none());
     world.now += last_event::KEPT_MS;
     done(&mut world, Command::Cdc(CdcCommand::Expire));
     assert!(world.state.cdc.is_empty());

@@ -5,7 +5,7 @@ use reeve_domain::relocation::Command as Relocation;
 use reeve_domain::relocation::online::Options;
 use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::stream::cdc::handover::{self, Mark};
-use reeve_domain::stream::cdc::report::News;
+use reeve_domain::stream::cdc::report::ReportBody;
 use reeve_domain::stream::cdc::{self, Stream};
 use reeve_domain::{Command, OperationId, Refusal};
 
@@ -31,7 +31,7 @@ fn streaming() -> TestCluster {
     announce(&mut world, "vn-2");
     announce_steps(&mut world, &[cdc::CAPABILITY, handover::CAPABILITY]);
     done(&mut world, create(own(1)));
-    done(&mut world, news(&id(1), 1, News::Position(at(7, 1))));
+    done(&mut world, news(&id(1), 1, ReportBody::Position(at(7, 1))));
     world
 }
 
@@ -55,7 +55,7 @@ fn report(world: &mut TestCluster, operation: &OperationId, goal: Goal, mark: Op
     world.run_until(operation, goal);
     let mut report = world.step_report(operation, Outcome::Done).unwrap();
     report.result = mark.map(|mark| StepResult::StreamsMarked(vec![mark]));
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
 }
 
 /// Finishes the move, and returns the stream and the warnings about it.

@@ -81,12 +81,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn add_to_log(world: &mut TestCluster) {
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
 fn say(world: &mut TestCluster, command: WebhookCommand) -> Result<(), Refusal> {
-    world.say(Command::Webhook(command)).outcome.map(drop)
+    world.propose(Command::Webhook(command)).outcome.map(drop)
 }
 
 pub fn subscribed(mut world: TestCluster) -> TestCluster {
@@ -211,7 +211,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
     world.finish(&moved);
     let data = newest(&world);
     assert_eq!((data.previous_group, data.group), (Some(name("vn-1")), Some(name("vn-2"))));
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     let undone = world.start(recover).unwrap();
     world.fail_at(&undone, Goal::LoadDatabase, "BROKEN");
     assert_eq!(news(&world, seen), ["tenant.moved cho-ray"]);
@@ -251,13 +251,14 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert_refused(say(&mut world, hosts(&many, &[])), "at most 200");
     let mut world = subscribed(world);
-    assert!(world.say(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
+    assert!(world.propose(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
     assert_refused(say(&mut world, create("billing")), "exists already");
     assert_refused(say(&mut world, WebhookCommand::Test(name("erp"))), "no webhook erp");
 
     let bob = "spiffe://hospital/person/bob";
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let mut as_bob = |command| world.say_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome;
+    let mut as_bob =
+        |command| world.propose_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome;
     for command in [WebhookCommand::Test(name("billing")), WebhookCommand::Remove(name("billing")), replay(0)]
     {
         assert_refused(as_bob(command), "belongs to");
@@ -266,7 +267,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     as_bob(WebhookCommand::Test(name("erp"))).unwrap();
     let erp = world.state.webhooks.hooks[&name("erp")].clone();
     assert!(erp.principal(&world.state, Stamp(world.now)).is_ok());
-    world.say(Command::RevokePrincipal { principal: bob.into() });
+    world.propose(Command::RevokePrincipal { principal: bob.into() });
     assert!(erp.principal(&world.state, Stamp(world.now)).is_err());
     principal::admit(&mut world.state, Stamp(9_000), bob, Role::Operator, Scope::Fleet);
     assert!(erp.principal(&world.state, Stamp(9_000)).is_err());
@@ -300,7 +301,7 @@ fn reported_failures_raise_the_alert_and_a_report_from_before_a_replay_is_ignore
     world.suspend_and_resume(1);
     let report = failing_report(hook(&world).revision);
     say(&mut world, report.clone()).unwrap();
-    assert!(world.say(Command::Webhook(report.clone())).record.is_none());
+    assert!(world.propose(Command::Webhook(report.clone())).record.is_none());
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
     world.now += ALERT_AFTER_MS;
     assert_eq!(world.alerting(Kind::WebhookFailing), ["billing"]);
@@ -413,7 +414,7 @@ fn undelivered_events_that_drop_out_of_the_log_are_counted_and_raise_an_alert() 
 fn a_request_for_approval_is_announced_without_its_reason() {
     let mut world = subscribed(TestCluster::hospital());
     world.state.cluster.version = reeve_domain::cluster::version::RELEASE_0_3;
-    world.say(crate::access::approvals::request_in_words()).outcome.unwrap();
+    world.propose(crate::access::approvals::request_in_words()).outcome.unwrap();
     let (_, event) = world.state.webhooks.log.after(0).last().unwrap();
     assert_eq!(
         (event.event_type, event.data.summary.as_str()),
@@ -499,7 +500,7 @@ fn an_edited_webhook_has_the_rights_of_the_principal_that_chose_its_url() {
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
     let as_bob = |world: &mut TestCluster, command| {
-        world.say_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome
+        world.propose_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome
     };
     assert_refused(as_bob(&mut world, edit(|update| update.take_over = true)), "belongs to");
     say(&mut world, WebhookCommand::Remove(name("billing"))).unwrap();
@@ -508,7 +509,7 @@ fn an_edited_webhook_has_the_rights_of_the_principal_that_chose_its_url() {
     say(&mut world, edit(|update| update.secret = Some(sealed("secret")))).unwrap();
     assert_refused(say(&mut world, edit_everything()), "--take-over");
     assert_eq!((hook(&world).creator.as_str(), hook(&world).spec.groups.len()), (bob, 1));
-    world.say(Command::RevokePrincipal { principal: bob.into() });
+    world.propose(Command::RevokePrincipal { principal: bob.into() });
     assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_err());
     say(&mut world, edit(|update| update.take_over = true)).unwrap();
     assert_eq!((&hook(&world).creator, hook(&world).spec.groups.len()), (&admin, 0));

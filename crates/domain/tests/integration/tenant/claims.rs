@@ -23,7 +23,7 @@ fn update(serial: u64) -> Update {
 }
 
 fn set_claims(world: &mut TestCluster, serial: u64, claims: &[Claim]) -> Applied {
-    world.say(Command::UpdateTenant(Update { claims: Some(claims.to_vec()), ..update(serial) }))
+    world.propose(Command::UpdateTenant(Update { claims: Some(claims.to_vec()), ..update(serial) }))
 }
 
 fn holder(world: &TestCluster, claim: &Claim) -> Option<String> {
@@ -63,7 +63,7 @@ fn refused_claims_change_nothing() {
     let many: Vec<Claim> = (0..CLAIMS_MAX).map(|n| domain(&format!("d{n}.vn"))).collect();
     let too_many = set_claims(&mut world, 2, &many);
     assert!(matches!(too_many.outcome, Err(Refusal::BadField { .. })));
-    let stale = world.say(Command::UpdateTenant(Update {
+    let stale = world.propose(Command::UpdateTenant(Update {
         etag: "stale".into(),
         claims: Some(Vec::new()),
         ..update(2)
@@ -83,14 +83,14 @@ fn a_tenant_can_resume_even_if_a_claim_that_a_registry_restore_withheld_was_adde
     world.state.tenants.insert(tenant.clone(), disputed.into());
     set_claims(&mut world, 1, &[domain("lost.vn")]);
     let etag = String::new();
-    let resumed = world.say(Command::ResumeTenant { tenant, etag });
+    let resumed = world.propose(Command::ResumeTenant { tenant, etag });
     assert!(matches!(&resumed.events[..], [Event::Resolves(now)] if now.claims.len() == 2));
 }
 
 #[test]
 fn watchers_get_changed_settings() {
     let mut world = TestCluster::hospital();
-    let changed = world.say(Command::UpdateTenant(Update {
+    let changed = world.propose(Command::UpdateTenant(Update {
         settings: Some([("beds".to_owned(), Setting::Int(900))].into()),
         ..update(1)
     }));

@@ -23,7 +23,7 @@ fn command(operation: OperationId, changes: &str) -> Command {
 /// Starts a change of tenant 1's settings, such as `timezone=UTC jit=`.
 pub fn configure(world: &mut TestCluster, changes: &str) -> Result<OperationId, Refusal> {
     let operation = world.next_operation();
-    world.say(command(operation.clone(), changes)).outcome.map(|_| operation)
+    world.propose(command(operation.clone(), changes)).outcome.map(|_| operation)
 }
 
 /// Sample commands, each with the name of its golden file.

@@ -32,7 +32,7 @@ proptest! {
     fn incremental_counts_match_a_full_scan(looks in prop::collection::vec(prop::collection::vec(edit(), 0..60), 1..30)) {
         let mut state = TestCluster::hospital().state;
         let model = state.tenants.values().next().unwrap().clone();
-        let mut census = TenantCounts::default();
+        let mut tenant_counts = TenantCounts::default();
         for edits in looks {
             for (number, is) in edits {
                 let id = TenantId::from_random(number);
@@ -47,17 +47,17 @@ proptest! {
                 tenant.unready = (published % 3 == 0).then(|| Box::new(unready()));
                 state.tenants.insert(id, Arc::new(tenant));
             }
-            census.take(&state);
+            tenant_counts.take(&state);
 
             let mut counts = BTreeMap::new();
             for tenant in state.tenants.values() {
                 *counts.entry((tenant.status, tenant.regions.first())).or_insert(0) += 1;
             }
-            prop_assert!(census.counts().map(|(status, home, count)| ((status, home), count)).eq(counts));
+            prop_assert!(tenant_counts.counts().map(|(status, home, count)| ((status, home), count)).eq(counts));
             let active = || state.tenants.values().filter(|tenant| tenant.status == Status::Active);
             let unready = active().filter(|tenant| tenant.unready.is_some());
-            prop_assert!(census.unready().eq(unready.map(AsRef::as_ref)));
-            prop_assert_eq!(census.oldest_credential(), active().map(|tenant| tenant.credential_published()).min());
+            prop_assert!(tenant_counts.unready().eq(unready.map(AsRef::as_ref)));
+            prop_assert_eq!(tenant_counts.oldest_credential(), active().map(|tenant| tenant.credential_published()).min());
         }
     }
 }

@@ -126,7 +126,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
     send(&mut world, listed);
     world.state.backup_stores[&name("wal")].s3 = Some(store::S3::default());
     for group in ["vn-1", "vn-2", "eu-1"] {
-        world.say(Command::FenceGroup { group: name(group) });
+        world.propose(Command::FenceGroup { group: name(group) });
     }
     let order = |operation| {
         backup::Command::GiveUp(give_up::GiveUp {
@@ -138,7 +138,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
     };
     world.start(order).unwrap();
     assert_refused(start(&mut world, 1), "every group is fenced");
-    world.say(Command::UnfenceGroup { group: name("vn-2") });
+    world.propose(Command::UnfenceGroup { group: name("vn-2") });
     assert_eq!(
         consequences(&world, 1, &Family::default()),
         ["rows_remain: the tenant's rows stay in fenced group vn-1"]
@@ -203,7 +203,7 @@ fn statement_statistics_are_gone_only_if_the_agent_reports_that() {
     let again = start(&mut world, 1).unwrap();
     let mut cleared = world.step_report(&again, Outcome::Done).unwrap();
     cleared.result = Some(StepResult::StatementsCleared);
-    world.say_report(cleared).outcome.unwrap();
+    world.propose_report(cleared).outcome.unwrap();
     assert!(matches!(fate(&world, 1, "statement statistics on group vn-1"), Fate::Gone(Some(_))));
     assert_eq!(fate(&world, 1, "other statement texts"), Fate::NotChecked);
 }

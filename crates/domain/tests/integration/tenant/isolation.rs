@@ -33,11 +33,11 @@ fn two() -> TestCluster {
 
 fn say(world: &mut TestCluster, agent: &str, command: ReportFindings) -> reeve_domain::Applied {
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
-    world.say_as(actor, Command::ReportFindings(command))
+    world.propose_as(actor, Command::ReportFindings(command))
 }
 
 fn scan(world: &mut TestCluster, serial: u64, operation: u64) -> reeve_domain::Applied {
-    world.say(Command::ScanTenant(Scan {
+    world.propose(Command::ScanTenant(Scan {
         tenant: id(serial),
         operation: OperationId::from_random(operation),
         turn: SchedulingOptions::default(),
@@ -117,11 +117,11 @@ fn a_suspended_tenant_resumes_only_without_findings_of_its_own() {
     let mut world = two();
     for serial in [1, 2] {
         let command = Command::SuspendTenant { tenant: id(serial), etag: String::new() };
-        assert!(world.say(command).outcome.is_ok());
+        assert!(world.propose(command).outcome.is_ok());
     }
     let resume = |world: &mut TestCluster, serial: u64| {
         let tenant = id(serial);
-        world.say(Command::ResumeTenant { tenant, etag: String::new() })
+        world.propose(Command::ResumeTenant { tenant, etag: String::new() })
     };
     let own = found(Rule::Object, Some(1), "extension dblink in t_000000000001");
     world.find("vn-1", vec![own.clone()]).unwrap();

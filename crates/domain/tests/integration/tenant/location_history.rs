@@ -74,7 +74,7 @@ fn fate(world: &TestCluster, number: u64, subject: &str) -> Option<Fate> {
 fn raise(world: &mut TestCluster) {
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
     let command = RaiseVersion { to: RELEASE_0_4, known };
-    world.say_as(Actor::Controller, Command::RaiseVersion(command)).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::RaiseVersion(command)).outcome.unwrap();
 }
 
 #[test]
@@ -110,14 +110,14 @@ fn a_copy_that_is_left_on_a_fenced_target_keeps_its_region_in_use() {
     let mut world = two_regions();
     let moving = move_until(&mut world, Goal::LoadDatabase);
     world.cancel(&moving).outcome.unwrap();
-    world.say(Command::FenceGroup { group: name("eu-1") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("eu-1") }).outcome.unwrap();
     while let Some(report) = world.step_report(&moving, Outcome::Done) {
         if report.agent == name("eu-1") {
             let Report { operation, step, attempt, direction, .. } = report;
             let timeout = Timeout { operation, step, attempt, direction };
-            world.say_as(Actor::Controller, Command::TimeoutStep(timeout)).outcome.unwrap();
+            world.propose_as(Actor::Controller, Command::TimeoutStep(timeout)).outcome.unwrap();
         } else {
-            world.say_report(report).outcome.unwrap();
+            world.propose_report(report).outcome.unwrap();
         }
     }
     world.now += 3 * DAY;
@@ -188,7 +188,7 @@ fn residency_is_not_checked_until_the_archived_operations_are_added() {
     expect(&world, "residency", NotChecked, "before the upgrade");
 
     let command = Backfill { visits: location_history::visits_of(&world.state, &archived), is_last: true };
-    world.say_as(Actor::Controller, Command::Backup(Backup::BackfillLocations(command))).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::Backup(Backup::BackfillLocations(command))).outcome.unwrap();
     assert_eq!(groups(&world, 1), "eu-1 vn-1");
     expect(&world, "residency", Passed, "allowed regions");
 }

@@ -55,14 +55,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
-    assert_refused(world.say(manage(MaintenanceCommand::Cancel)).outcome, "no maintenance run");
+    assert_refused(world.propose(manage(MaintenanceCommand::Cancel)).outcome, "no maintenance run");
     let Command::Maintenance(MaintenanceCommand::Start(mut command)) = start(1, Kind::Vacuum, &[]) else {
         unreachable!()
     };
     command.tenants = world.state.tenants.keys().cloned().collect();
-    world.say(Command::Maintenance(MaintenanceCommand::Start(command))).outcome.unwrap();
+    world.propose(Command::Maintenance(MaintenanceCommand::Start(command))).outcome.unwrap();
     advance(world);
-    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
+    world.propose(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     for operation in run(world).running.values().flatten().cloned().collect::<Vec<_>>() {
         world.finish(&operation);
     }
@@ -78,7 +78,7 @@ fn advance(world: &mut TestCluster) -> Vec<TenantId> {
     for (id, tenant) in due.clone() {
         let begin = Begin { id, tenant, operation: world.next_operation() };
         world
-            .say_as(Actor::Controller, Command::Maintenance(MaintenanceCommand::Begin(begin)))
+            .propose_as(Actor::Controller, Command::Maintenance(MaintenanceCommand::Begin(begin)))
             .outcome
             .unwrap();
     }
@@ -92,9 +92,9 @@ fn operation_of(world: &TestCluster, number: u64) -> OperationId {
 #[test]
 fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_unfinished_tenants() {
     let mut world = cluster();
-    world.say(start(1, Kind::Vacuum, &[1, 2, 3])).outcome.unwrap();
+    world.propose(start(1, Kind::Vacuum, &[1, 2, 3])).outcome.unwrap();
     assert_eq!(advance(&mut world), [tenant(1), tenant(3)]);
-    world.say(start(2, Kind::Analyze, &[2])).outcome.unwrap();
+    world.propose(start(2, Kind::Analyze, &[2])).outcome.unwrap();
     assert_eq!(advance(&mut world), [], "another run does not double a group's load");
 
     let operation = operation_of(&world, 1);
@@ -103,14 +103,14 @@ fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_unfinished_tenant
     world.fail_at(&operation, Goal::Maintain, "TABLE_NOT_FOUND");
     assert_eq!(advance(&mut world), [tenant(2)]);
     let last = operation_of(&world, 2);
-    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
+    world.propose(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(run(&world).outcome(), None, "the undo has not run yet");
-    assert_refused(world.say(manage(MaintenanceCommand::Retry)).outcome, "still cleaning up");
+    assert_refused(world.propose(manage(MaintenanceCommand::Retry)).outcome, "still cleaning up");
     world.finish(&last);
     assert_eq!(run(&world).outcome(), Some(Outcome::Cancelled));
     assert_eq!(run(&world).results[&tenant(3)].code, "TABLE_NOT_FOUND");
 
-    world.say(manage(MaintenanceCommand::Retry)).outcome.unwrap();
+    world.propose(manage(MaintenanceCommand::Retry)).outcome.unwrap();
     assert_eq!(advance(&mut world), [tenant(2), tenant(3)]);
     for number in [2, 3] {
         let operation = operation_of(&world, number);
@@ -122,7 +122,7 @@ fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_unfinished_tenant
 #[test]
 fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_tenant() {
     let mut world = cluster();
-    world.say(start(1, Kind::Vacuum, &[1])).outcome.unwrap();
+    world.propose(start(1, Kind::Vacuum, &[1])).outcome.unwrap();
     advance(&mut world);
     let first = operation_of(&world, 1);
     let backup = world.start_backup(1).unwrap();
@@ -130,9 +130,9 @@ fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_te
     assert!(run(&world).waiting.contains(&tenant(1)));
     world.finish(&backup);
 
-    world.say_as(Actor::Controller, silence::command(&["vn-1"], &[]));
+    world.propose_as(Actor::Controller, silence::command(&["vn-1"], &[]));
     assert_eq!(advance(&mut world), []);
-    world.say_as(Actor::Controller, silence::command(&[], &["vn-1"]));
+    world.propose_as(Actor::Controller, silence::command(&[], &["vn-1"]));
     let delete = world.start_delete(1, true).unwrap();
     assert_eq!(advance(&mut world), []);
     world.finish(&delete);
@@ -143,7 +143,7 @@ fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_te
 #[test]
 fn a_warning_about_leftovers_is_kept_when_maintenance_is_preempted_and_then_cancelled() {
     let mut world = cluster();
-    world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
+    world.propose(start(1, Kind::Reindex, &[1])).outcome.unwrap();
     advance(&mut world);
     let id = operation_of(&world, 1);
     world.start_backup(1).unwrap();
@@ -151,9 +151,9 @@ fn a_warning_about_leftovers_is_kept_when_maintenance_is_preempted_and_then_canc
         proof: vec!["warning: a copy was left".into(), "the work has stopped".into()],
         ..world.step_report(&id, operation::Outcome::Done).unwrap()
     };
-    world.say_report(undone).outcome.unwrap();
+    world.propose_report(undone).outcome.unwrap();
     assert!(run(&world).waiting.contains(&tenant(1)));
-    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
+    world.propose(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(run(&world).results[&tenant(1)].detail, "warning: a copy was left");
 }
 
@@ -161,9 +161,9 @@ fn a_warning_about_leftovers_is_kept_when_maintenance_is_preempted_and_then_canc
 fn maintenance_fails_at_once_for_tenants_whose_agent_is_too_old() {
     let mut world = cluster();
     announce(&mut world, "eu-1", &[]);
-    assert_refused(world.say(start(1, Kind::Vacuum, &[3])).outcome, "upgrade agent eu-1");
-    assert_refused(world.say(start(1, Kind::Vacuum, &[])).outcome, "no active or suspended tenant");
-    world.say(start(1, Kind::Vacuum, &[1, 3])).outcome.unwrap();
+    assert_refused(world.propose(start(1, Kind::Vacuum, &[3])).outcome, "upgrade agent eu-1");
+    assert_refused(world.propose(start(1, Kind::Vacuum, &[])).outcome, "no active or suspended tenant");
+    world.propose(start(1, Kind::Vacuum, &[1, 3])).outcome.unwrap();
     assert_eq!(run(&world).results[&tenant(3)].outcome, Outcome::Failed);
     assert_eq!(advance(&mut world), [tenant(1)]);
 }
@@ -171,16 +171,16 @@ fn maintenance_fails_at_once_for_tenants_whose_agent_is_too_old() {
 #[test]
 fn maintenance_records_the_invalid_indexes_for_the_undo_of_a_reindex() {
     let mut world = cluster();
-    world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
+    world.propose(start(1, Kind::Reindex, &[1])).outcome.unwrap();
     advance(&mut world);
     let id = operation_of(&world, 1);
     let listed = Report {
         result: Some(StepResult::InvalidIndexes(vec![16_400])),
         ..world.step_report(&id, operation::Outcome::Done).unwrap()
     };
-    world.say_report(listed).outcome.unwrap();
+    world.propose_report(listed).outcome.unwrap();
     assert!(world.op(&id).is_running(Goal::Maintain));
-    world.say(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
+    world.propose(manage(MaintenanceCommand::Cancel)).outcome.unwrap();
     assert_eq!(world.op(&id).open_step().unwrap().1, Direction::Undo);
     let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else { panic!("not a maintenance task") };
     assert_eq!(task.invalid_before, Some(vec![16_400]));

@@ -10,7 +10,7 @@ use reeve_domain::machine::operation::{Goal, Outcome, Status, StepResult};
 use reeve_domain::relocation::online::Options;
 use reeve_domain::relocation::{Command as Relocation, consequences};
 use reeve_domain::tenant::database_settings::{self, DatabaseSettings};
-use reeve_domain::tenant::profile::{self, Profile, Setting, arrival, meaning, route};
+use reeve_domain::tenant::profile::{self, Profile, Setting, arrival, route, semantics};
 use reeve_domain::{Command, OperationId, Revision};
 
 use crate::backup::fixture::tenant;
@@ -28,7 +28,7 @@ fn settings(pairs: &[(&str, &str)]) -> DatabaseSettings {
 fn world() -> TestCluster {
     let mut world = archiving();
     announce_steps(&mut world, &[profile::CAPABILITY, database_settings::CAPABILITY]);
-    world.say(configure("vn-1", "timezone=Asia/Tokyo")).outcome.unwrap();
+    world.propose(configure("vn-1", "timezone=Asia/Tokyo")).outcome.unwrap();
     world
 }
 
@@ -43,7 +43,7 @@ fn load(world: &mut TestCluster, operation: &OperationId, pairs: &[(&str, &str)]
     if let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result {
         loaded.settings = settings(pairs);
     }
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_restored_registry_takes_a_groups_newer_time_zone_from_its_primary() {
     status.revision = Revision(1_000_000);
     facts.config = Some(status);
     world.state.revision_bumps.push(RevisionBump { from: Revision(1), to: Revision(1) });
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
     let kept = &world.state.group_configs[&name("vn-1")].settings;
     assert_eq!((kept.len(), kept["timezone"].value.as_str()), (1, "Asia/Tokyo"));
 }
@@ -152,7 +152,7 @@ fn half_of_a_date_style_takes_the_other_half_from_the_source() {
         ("German, default", "SQL, YMD", "German, YMD"),
         ("us", "dmy", "ISO, MDY"),
     ] {
-        assert_eq!(meaning::effective("datestyle", Some(own), of_server), expected, "{own}");
+        assert_eq!(semantics::effective("datestyle", Some(own), of_server), expected, "{own}");
     }
     let (half, inherited) = (settings(&[("datestyle", "ISO")]), settings(&[("datestyle", "SQL, DMY")]));
     let source = Profile::default().with_inherited(inherited.clone()).with_registered(&half);

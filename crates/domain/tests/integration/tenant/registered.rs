@@ -32,7 +32,7 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.extend([usage::CAPABILITY, database_settings::CAPABILITY].map(str::to_owned));
     facts.icu_locales = true;
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// Tenant 1 has a backup, a locale, a time zone, limits, a backup policy and a pin.
@@ -146,7 +146,7 @@ fn a_quota_only_warns_on_a_group_that_cannot_block_and_that_is_a_consequence() {
     delete(&mut world);
     assert!(placement::consequences(&world.state, &undelete()).is_empty());
 
-    world.say(Command::CordonGroup { group: name("vn-1"), cordoned: true }).outcome.unwrap();
+    world.propose(Command::CordonGroup { group: name("vn-1"), cordoned: true }).outcome.unwrap();
     let found = placement::consequences(&world.state, &undelete());
     assert!(found[0].description.contains("its quota would only warn"), "{found:?}");
     world.backup(undelete()).unwrap();
@@ -169,7 +169,7 @@ fn a_known_tenant_that_is_reclaimed_keeps_what_the_registry_knew() {
     assert_eq!(world.state.tenants[&tenant(1)].connections_max, 80);
 
     let report = with_connections(&world, &operation);
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(1)].connections_max, 200, "the database is the truth");
 }
 
@@ -200,7 +200,7 @@ fn agents_records_restore_what_changed_after_the_snapshot() {
         Command::Encryption(require),
     ] {
         let snapshot = world.state.clone();
-        world.say(command).outcome.unwrap();
+        world.propose(command).outcome.unwrap();
         assert_restored(&snapshot, &world.state);
     }
 }

@@ -62,7 +62,7 @@ fn order(world: &TestCluster, serial: u64, leaked: bool) -> Rotate {
 
 fn rotate(world: &mut TestCluster, serial: u64, leaked: bool) -> Applied {
     let order = order(world, serial, leaked);
-    world.say(Command::RotateCredential(order))
+    world.propose(Command::RotateCredential(order))
 }
 
 fn read(world: &mut TestCluster, who: &str, instance: &str) -> Applied {
@@ -73,12 +73,12 @@ fn read(world: &mut TestCluster, who: &str, instance: &str) -> Applied {
         version: credential.version,
         instance: instance.into(),
     };
-    world.say_as(Actor::Principal(who.into()), Command::ReadCredential(command))
+    world.propose_as(Actor::Principal(who.into()), Command::ReadCredential(command))
 }
 
 fn acknowledge(world: &mut TestCluster, who: &str, instance: &str, version: u64) -> Applied {
     let command = Acknowledge { tenant: tenant(), version, instance: instance.into() };
-    world.say_as(Actor::Principal(who.into()), Command::AcknowledgeCredential(command))
+    world.propose_as(Actor::Principal(who.into()), Command::AcknowledgeCredential(command))
 }
 
 fn liveness(world: &TestCluster) -> AgentLiveness {
@@ -89,7 +89,7 @@ fn liveness(world: &TestCluster) -> AgentLiveness {
 fn run_controller(world: &mut TestCluster) -> usize {
     let commands = plan(&world.state, &liveness(world), Stamp(world.now));
     for timeout in commands.iter().cloned() {
-        let done = world.say_as(Actor::Controller, Command::TimeoutStep(timeout));
+        let done = world.propose_as(Actor::Controller, Command::TimeoutStep(timeout));
         assert!(done.outcome.is_ok(), "{:?}", done.outcome);
     }
     commands.len()
@@ -281,7 +281,7 @@ fn a_revoked_client_is_not_waited_for() {
     rotate(&mut world, 2, false);
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(run_controller(&mut world), 0);
-    world.say(Command::RevokePrincipal { principal: EHR.into() });
+    world.propose(Command::RevokePrincipal { principal: EHR.into() });
     assert_eq!(run_controller(&mut world), 1);
 }
 
@@ -319,7 +319,7 @@ fn a_rotation_can_be_undone_only_before_it_is_published() {
     assert_eq!(at(&world, 4), (Status::Stuck, None));
     assert_eq!(world.state.tenants[&tenant()].status, reeve_domain::tenant::Status::Active);
     let retry = Command::RetryOperation(Retry { operation: world.operation(4), reason: "looked at".into() });
-    assert!(world.say(retry).outcome.is_ok());
+    assert!(world.propose(retry).outcome.is_ok());
     assert_eq!(at(&world, 4), (Status::Running, Some(Goal::RetireLogin)));
     world.report(&world.operation(4), Outcome::Done);
     assert_eq!(at(&world, 4), (Status::Done, None));
@@ -352,7 +352,7 @@ fn a_concurrent_rotation_and_a_password_for_a_stale_version_are_refused() {
     let mut world = hospital();
     let (stale, mut long) = (order(&world, 9, false), order(&world, 8, false));
     long.grace_ms = u64::MAX;
-    let refused = world.say(Command::RotateCredential(long)).outcome.unwrap_err();
+    let refused = world.propose(Command::RotateCredential(long)).outcome.unwrap_err();
     assert!(matches!(refused, Refusal::BadField { .. }), "{refused}");
     rotate(&mut world, 2, false);
     let busy = rotate(&mut world, 3, false).outcome.unwrap_err();
@@ -360,7 +360,7 @@ fn a_concurrent_rotation_and_a_password_for_a_stale_version_are_refused() {
     world.report(&world.operation(2), Outcome::Done);
     run_controller(&mut world);
     world.report(&world.operation(2), Outcome::Done);
-    let refused = world.say(Command::RotateCredential(stale)).outcome.unwrap_err();
+    let refused = world.propose(Command::RotateCredential(stale)).outcome.unwrap_err();
     assert!(refused.to_string().contains("ask again"), "{refused}");
     let tenant = world.state.tenants[&tenant()].clone();
     assert_eq!((tenant.credential.version, tenant.operation.clone()), (2, None));
@@ -375,7 +375,7 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
         version: 1,
         instance: String::new(),
     });
-    assert!(world.say_as(Actor::Principal(EHR.into()), wrong).outcome.is_err());
+    assert!(world.propose_as(Actor::Principal(EHR.into()), wrong).outcome.is_err());
     assert!(read(&mut world, EHR, "a b").outcome.is_err(), "the instance name is invalid");
     assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "version 3 does not exist");
     read(&mut world, LAB, "first");
@@ -425,7 +425,7 @@ fn a_scheduled_rotation_waits_while_a_saved_password_is_used_but_not_after_a_rev
     {
         assert_eq!(is_due(&world, age_s), expected, "{age_s:?}");
     }
-    world.say(Command::RevokePrincipal { principal: LAB.into() });
+    world.propose(Command::RevokePrincipal { principal: LAB.into() });
     assert!(is_due(&world, Some(0)));
     rotate(&mut world, 2, false);
     world.report(&world.operation(2), Outcome::Done);

@@ -92,7 +92,7 @@ fn looking_steps(
     let id = world.next_operation();
     let command = build(id.clone(), accepts);
     assert_eq!(slots::tenants_of(&world.state, &command), [tenant(1)]);
-    world.say(command).outcome.unwrap();
+    world.propose(command).outcome.unwrap();
     let (operation, mut goals) = (world.op(&id), Vec::new());
     for step in &operation.steps {
         if let Some(may_drop) = slots::may_drop(&world.state, operation, step.goal) {

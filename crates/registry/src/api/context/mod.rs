@@ -141,7 +141,7 @@ impl LivenessView {
         let is_silent = matches!(decision, Some(OperationDecision::Wait(WaitReason::AgentSilent { .. })));
         let waits_for = match decision {
             Some(OperationDecision::Wait(reason)) => reason.to_string(),
-            Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
+            Some(OperationDecision::InProgress { agent }) => format!("agent {agent}, running"),
             Some(OperationDecision::Timeout(_)) | None => String::new(),
         };
         let progress = self.liveness.progress_of(operation).filter(|_| !is_silent);
@@ -181,7 +181,7 @@ impl HandlerContext {
     /// `checked` unchanged.
     pub(super) fn counted<T>(&self, class: LimitClass, checked: Result<T, Status>) -> Result<T, Status> {
         if checked.is_err() {
-            self.node.metrics.too_much(class.as_str());
+            self.node.metrics.count_limited(class.as_str());
         }
         checked
     }

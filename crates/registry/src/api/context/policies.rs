@@ -96,7 +96,7 @@ impl HandlerContext {
                 command.reason.clone_from(&fields.reason);
                 let intent = Intent::new(Command::Policy(PolicyCommand::RequestApproval(Box::new(command))))
                     .because(fields.reason);
-                let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;
+                let own = policy::decide(&state, &call.caller, Action::UseOwnIdentity, None)?;
                 let committed = self.commit(call, own, intent).await?;
                 committed.outcome.map_err(|refusal| convert::refusal(&refusal))?;
                 let id = find(&self.state(), &approval::Status::is_open);

@@ -21,7 +21,7 @@ type HashFn = dyn Fn(&State) -> [u8; 32] + Send + Sync;
 #[derive(Clone)]
 pub(crate) struct StateHashCache {
     known: Arc<Mutex<Option<HashedState>>>,
-    reckon: Arc<HashFn>,
+    hash_fn: Arc<HashFn>,
 }
 
 /// A State and its hash.
@@ -32,8 +32,8 @@ pub(crate) struct HashedState {
 }
 
 impl StateHashCache {
-    pub(crate) fn by(reckon: impl Fn(&State) -> [u8; 32] + Send + Sync + 'static) -> StateHashCache {
-        StateHashCache { known: Arc::default(), reckon: Arc::new(reckon) }
+    pub(crate) fn by(hash_fn: impl Fn(&State) -> [u8; 32] + Send + Sync + 'static) -> StateHashCache {
+        StateHashCache { known: Arc::default(), hash_fn: Arc::new(hash_fn) }
     }
 
     /// Returns `state` or a newer State, together with its hash. `now` must return the current State; it is called
@@ -47,12 +47,12 @@ impl StateHashCache {
         if let Some(known) = guard.as_ref().filter(|known| is_as_new(known, state)) {
             return Ok(known.clone());
         }
-        let reckon = self.reckon.clone();
+        let hash_fn = self.hash_fn.clone();
         let of = newer(now(), state.clone());
         // The blocking task owns the lock guard. If the caller is dropped, the lock stays held until the computation
         // ends, so a second computation cannot start.
         let reckoned = tokio::task::spawn_blocking(move || {
-            let hash = reckon(&of.state);
+            let hash = hash_fn(&of.state);
             guard.insert(HashedState { of, hash }).clone()
         });
         reckoned.await

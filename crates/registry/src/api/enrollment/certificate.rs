@@ -86,14 +86,14 @@ async fn issue(
     let signed = tokio::time::timeout_at(call.deadline, signed).await.map_err(|_| status::no_leader())?;
     let chain = signed.map_err(not_signed)?;
     let leaf = leaf(&chain)?;
-    let witness = AuditOnly {
+    let audit_only = AuditOnly {
         action: CERTIFICATE_ISSUE.to_owned(),
         resource: AuditResource::Principal(principal.to_owned()),
         tenant: None,
         detail: format!("serial {} {what}", hex::encode(&leaf.serial)),
         validity: is_tracked.then(|| validity(&leaf)),
     };
-    record(ctx, call, witness).await?;
+    record(ctx, call, audit_only).await?;
     Ok(chain)
 }
 
@@ -105,7 +105,7 @@ fn not_signed(error: IssueError) -> Status {
 }
 
 /// Commits the audit record. If that fails, the certificate is discarded and never returned.
-async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -> Result<(), Status> {
+async fn record(ctx: &HandlerContext, call: &AdmittedCall, record: AuditOnly) -> Result<(), Status> {
     let state = ctx.state();
     let permit = match call.caller.spiffe() {
         Some(_) if call.action() != Action::Join => {
@@ -113,7 +113,7 @@ async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -
         }
         _ => policy::for_joiner(&state, &call.caller),
     };
-    ctx.propose(call, permit, Intent::new(Command::AuditOnly(witness))).await?;
+    ctx.propose(call, permit, Intent::new(Command::AuditOnly(record))).await?;
     Ok(())
 }
 

@@ -86,7 +86,7 @@ impl PresentedToken {
 ///
 /// If the former id was already removed from the cluster, this function registers nothing and returns `None`. The node
 /// can then join only if an earlier attempt registered the token, or if an admin creates a token.
-pub(crate) async fn vouch(
+pub(crate) async fn authorize_rejoin(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     shown: &PresentedToken,
@@ -94,7 +94,7 @@ pub(crate) async fn vouch(
     let Some(former) = call.caller.node().map(NodeId) else {
         return Ok(None);
     };
-    let Ok(permit) = policy::decide(&ctx.state(), &call.caller, Action::KnowSelf, None) else {
+    let Ok(permit) = policy::decide(&ctx.state(), &call.caller, Action::UseOwnIdentity, None) else {
         return Ok(None);
     };
     let command = MintToken {
@@ -157,7 +157,7 @@ pub(crate) async fn redeem(
     let permit = policy::for_joiner(&ctx.state(), &call.caller);
     let answered = ctx.propose(call, permit, Intent::new(Command::RedeemToken(shown.0))).await?;
     let Answer::Redeemed(redeemed) = answered.answer else {
-        return Err(status::odd_answer("a join token"));
+        return Err(status::unexpected_answer("a join token"));
     };
     Ok(Enrollment { redeemed: *redeemed, state: answered.state })
 }

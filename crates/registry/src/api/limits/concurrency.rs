@@ -144,7 +144,7 @@ pub(crate) struct CallPermit {
     terms: BodyLimits,
     /// The limits on the response. `None` if the response may be a stream.
     answer: Option<ResponseLimits>,
-    seat: KeyedPermit<Arc<str>>,
+    caller_permit: KeyedPermit<Arc<str>>,
 }
 
 impl ConcurrencyLimiter {
@@ -232,9 +232,9 @@ impl ConcurrencyLimiter {
             false => CALL_PAUSE,
             true => STREAM_PAUSE,
         };
-        let seat = seats.take(who.clone()).map_err(|full| refuse(full, pause))?;
+        let caller_permit = seats.take(who.clone()).map_err(|full| refuse(full, pause))?;
         let answer = self.answer(kind, who).map_err(|full| refuse(full, pause))?;
-        Ok(CallPermit { kind, terms: self.terms(kind, who), answer, seat })
+        Ok(CallPermit { kind, terms: self.terms(kind, who), answer, caller_permit })
     }
 
     fn answer(&self, kind: CallKind, who: &Arc<str>) -> Result<Option<ResponseLimits>, LimitReached> {
@@ -297,7 +297,7 @@ pub(crate) fn refuse_connection(full: LimitReached) -> Status {
 impl CallPermit {
     /// Applies the body limits for this kind of call. The request's bytes count against the byte limit until the
     /// request is answered. For an open-ended call, the bytes count only until they are read.
-    pub(crate) fn let_in(&mut self, request: Request) -> Request {
+    pub(crate) fn limit_body(&mut self, request: Request) -> Request {
         if let Some(answer) = &mut self.answer {
             answer.leaves_by(request.extensions().get::<Peer>());
         }
@@ -314,10 +314,10 @@ impl CallPermit {
         if response.body().is_end_stream() {
             return response;
         }
-        let CallPermit { answer, seat, .. } = self;
+        let CallPermit { answer, caller_permit, .. } = self;
         response.map(|body| match answer {
-            Some(answer) => answer.count(body, seat),
-            None => axum::body::Body::new(StreamBody { body, seat: Arc::new(seat) }),
+            Some(answer) => answer.count(body, caller_permit),
+            None => axum::body::Body::new(StreamBody { body, caller_permit: Arc::new(caller_permit) }),
         })
     }
 }
@@ -326,7 +326,7 @@ impl CallPermit {
 /// chunks after the body has ended.
 struct StreamBody {
     body: axum::body::Body,
-    seat: Arc<KeyedPermit<Arc<str>>>,
+    caller_permit: Arc<KeyedPermit<Arc<str>>>,
 }
 
 impl Body for StreamBody {
@@ -338,7 +338,7 @@ impl Body for StreamBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let hold = |frame: Frame<Bytes>| frame.map_data(|bytes| tie(bytes, self.seat.clone()));
+        let hold = |frame: Frame<Bytes>| frame.map_data(|bytes| tie(bytes, self.caller_permit.clone()));
         Poll::Ready(frame.map(|frame| frame.map(hold)))
     }
 

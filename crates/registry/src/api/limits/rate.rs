@@ -50,7 +50,7 @@ impl LimitClass {
             | Action::ChangeCluster
             | Action::PushSchema
             | Action::ServeAsAgent
-            | Action::KnowSelf => LimitClass::Write,
+            | Action::UseOwnIdentity => LimitClass::Write,
             _ => LimitClass::Read,
         }
     }

@@ -86,7 +86,7 @@ pub(crate) async fn admission_middleware(
         return status.into_response();
     }
     if let Some(full) = excess(&request) {
-        ctx.node.metrics.too_much(LimitClass::Connection.as_str());
+        ctx.node.metrics.count_limited(LimitClass::Connection.as_str());
         return full.into_http();
     }
     let path = request.uri().path();
@@ -110,7 +110,7 @@ pub(crate) async fn admission_middleware(
             if Mutant::HeavyCalls.is_planted() {
                 std::thread::sleep(HEAVY);
             }
-            let response = serve(&ctx, rpc, permit.let_in(request), next).await;
+            let response = serve(&ctx, rpc, permit.limit_body(request), next).await;
             let mut response = with_error_details(response.unwrap_or_else(Status::into_http));
             if let Some(metadata) = review.metadata() {
                 response.headers_mut().extend(metadata.into_headers());
@@ -161,13 +161,13 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
     if let Some(caller) = expiring.map(|call| call.caller.clone()) {
         let run = Box::pin(authenticate::while_valid(ctx, caller, next.run(request)));
         return Ok(match drain::is_open_ended(rpc) {
-            true => drain::attend(run, &ctx.shutdown).await,
+            true => drain::run_until_shutdown(run, &ctx.shutdown).await,
             false => run.await,
         });
     }
     let run = next.run(request);
     Ok(match drain::is_open_ended(rpc) {
-        true => drain::attend(run, &ctx.shutdown).await,
+        true => drain::run_until_shutdown(run, &ctx.shutdown).await,
         false => run.await,
     })
 }
@@ -199,8 +199,8 @@ async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Respons
     };
     match ctx.counted(LimitClass::Probe, ctx.concurrency.admit(kind, &holder(&caller))) {
         Ok(mut permit) => {
-            let run = next.run(permit.let_in(request));
-            let response = drain::attend(run, &ctx.shutdown).await;
+            let run = next.run(permit.limit_body(request));
+            let response = drain::run_until_shutdown(run, &ctx.shutdown).await;
             permit.hold(with_error_details(response))
         }
         Err(status) => status.into_http(),

@@ -25,7 +25,10 @@ pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
 }
 
 /// Runs an open-ended call until this node begins to shut down.
-pub(crate) async fn attend(run: impl Future<Output = Response>, shutdown: &CancellationToken) -> Response {
+pub(crate) async fn run_until_shutdown(
+    run: impl Future<Output = Response>,
+    shutdown: &CancellationToken,
+) -> Response {
     tokio::select! {
         biased;
         response = run => response.map(|body| {

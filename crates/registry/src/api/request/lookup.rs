@@ -33,7 +33,7 @@ pub(crate) fn tenant<'a>(
 ) -> Result<&'a Tenant, Status> {
     check_short_text(field, text)?;
     let known = state.find_tenant(text).ok();
-    let seen = known.filter(|tenant| grant.sees(state, tenant));
+    let seen = known.filter(|tenant| grant.can_see(state, tenant));
     seen.ok_or_else(|| status::no_tenant(text))
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn tenant_by_id<'a>(
     grant: &RoleGrant<'_>,
     id: &TenantId,
 ) -> Result<&'a Tenant, Status> {
-    let seen = state.tenants.get(id).map(Arc::as_ref).filter(|tenant| grant.sees(state, tenant));
+    let seen = state.tenants.get(id).map(Arc::as_ref).filter(|tenant| grant.can_see(state, tenant));
     seen.ok_or_else(|| status::no_tenant(id.as_str()))
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn by_claim<'a>(
     claim: &Claim,
 ) -> Result<&'a Tenant, Status> {
     let known = state.claims.get(claim).and_then(|id| state.tenants.get(id));
-    let seen = known.map(Arc::as_ref).filter(|tenant| grant.sees(state, tenant));
+    let seen = known.map(Arc::as_ref).filter(|tenant| grant.can_see(state, tenant));
     seen.ok_or_else(|| status::no_tenant(&claim.to_string()))
 }
 

@@ -58,7 +58,7 @@ impl AccessService for AccessHandler {
         let answered =
             self.ctx.propose_or_dry_run(&call, permit, Intent::new(command), wire.validate_only).await?;
         let Answer::Token(id) = &answered.answer else {
-            return Err(status::odd_answer("a join token"));
+            return Err(status::unexpected_answer("a join token"));
         };
         let minted = answered.state.tokens.get(id);
         // A dry run returns an empty token, because the generated token was not stored and cannot be redeemed.

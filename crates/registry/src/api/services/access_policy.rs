@@ -179,7 +179,7 @@ impl PolicyService for PolicyHandler {
         let reading = self.ctx.read(&call, level).await?;
         let (state, now) = (&reading.state, controllers::now(&reading.state));
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
-        let all = state.policies.approvals.values().filter(|known| sees(&grant, known));
+        let all = state.policies.approvals.values().filter(|known| can_see(&grant, known));
         let mut listed: Vec<_> =
             all.filter(|known| wire.include_ended || known.status_at(state, now).is_open()).collect();
         listed.sort_by_key(|known| std::cmp::Reverse(known.created));
@@ -199,7 +199,7 @@ impl PolicyService for PolicyHandler {
         let reason = parse::reason(wire.reason)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-        if !approval::get(&state, &id).is_ok_and(|known| sees(&grant, known)) {
+        if !approval::get(&state, &id).is_ok_and(|known| can_see(&grant, known)) {
             return Err(convert::refusal(&Refusal::ApprovalNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
@@ -316,7 +316,7 @@ fn explain(
     let scope = rules::engine(state).scope(subject);
     if !resource.is_fleet()
         && let Verdict::Forbidden(policy) | Verdict::NeedsApproval(policy) =
-            scope.decide(policy::seeing(principal.role), resource)
+            scope.decide(policy::visibility_action(principal.role), resource)
     {
         return (Decision::Forbidden, policy.to_string(), format!("policy {policy} hides the tenant"));
     }
@@ -337,7 +337,7 @@ fn explain(
 
 /// Whether the caller may see an approval request. Operators do not see requests for actions that only admins can
 /// take, such as applying a policy.
-fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
+fn can_see(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
     let (principal, request) = (grant.principal(), &approval.request);
     let is_readable = [request.permission, Action::ReadAccess]
         .into_iter()

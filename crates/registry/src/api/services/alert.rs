@@ -107,7 +107,7 @@ impl AlertHandler {
         check(&state, call)?;
         let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Alert(id) = &answered.answer else {
-            return Err(status::odd_answer("an alert"));
+            return Err(status::unexpected_answer("an alert"));
         };
         let grant = check(&answered.state, call)?;
         let found =
@@ -156,7 +156,7 @@ fn shown(
     shown.tenant_id.clear();
     shown.tenant_slug.clear();
     shown.count = 0;
-    let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
+    let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.can_see(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
     shown.tenants.iter_mut().for_each(|tenant| tenant.message.clear());
     // If another principal acknowledged the alert, hide that principal's note and name. The note may mention a hidden

@@ -86,7 +86,7 @@ pub(crate) async fn list(
         && !is_other_actor(&wire.person)
         && page.after.as_ref().is_none_or(|after| after.ends_with(UNKNOWN_NAME));
     hits.set_people(principals, state.identities.profiles.clone());
-    let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
+    let is_visible = |tenant: Option<&TenantId>| can_see(&grant, tenant);
     let mut not_searched = Vec::new();
     if wire.log != REGISTRY {
         // Search the leader's memory first, and the audit store second. In the opposite order, the search would miss
@@ -191,10 +191,10 @@ fn read_token(text: &str) -> Option<(Stamp, Key)> {
 
 /// Whether the caller may see a tenant's records. If `tenant` is `None`, the records are about the fleet or a server.
 /// Such records can name any tenant, so the caller then needs access to all tenants.
-fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
+fn can_see(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     match tenant {
-        Some(id) => grant.principal().scope.holds(id) && grant.sees_id(id),
-        None => grant.sees_everything(),
+        Some(id) => grant.principal().scope.holds(id) && grant.can_see_id(id),
+        None => grant.can_see_everything(),
     }
 }
 
@@ -229,7 +229,8 @@ async fn search_archive(
     let (caller, action) = (call.caller.clone(), call.action());
     let search = move || {
         let grant = policy::authorize_role(&state, &caller, action).ok();
-        let is_visible = |tenant: Option<&TenantId>| grant.as_ref().is_some_and(|grant| sees(grant, tenant));
+        let is_visible =
+            |tenant: Option<&TenantId>| grant.as_ref().is_some_and(|grant| can_see(grant, tenant));
         for shard in ids.iter().map(Some).chain(ids.is_empty().then_some(None)) {
             Chain::new(&archive, &state, shard).search(&is_visible, &mut hits)?;
         }
@@ -251,10 +252,10 @@ async fn tenant_ids(
     }
     let (archive, view, wanted) = (ctx.node.archive.clone(), state.clone(), text.to_owned());
     let mut ids = ctx.archived(move || find_tenant(&archive, &view, &wanted)).await?;
-    if !ids.first().is_some_and(|id| sees(grant, Some(id))) {
+    if !ids.first().is_some_and(|id| can_see(grant, Some(id))) {
         return Err(status::no_tenant(text));
     }
-    ids.retain(|id| sees(grant, Some(id)));
+    ids.retain(|id| can_see(grant, Some(id)));
     Ok(ids)
 }
 

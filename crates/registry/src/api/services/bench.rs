@@ -16,7 +16,7 @@ pub(crate) struct BenchHandler {
 #[tonic::async_trait]
 impl UnaryHandler for BenchHandler {
     const RPC: Rpc = Rpc::BenchEmpty;
-    type Asked = v1::EmptyRequest;
+    type RequestMessage = v1::EmptyRequest;
     type Answer = v1::EmptyResponse;
 
     /// Returns an empty response. The call is routed, admitted and authorized like Resolve.

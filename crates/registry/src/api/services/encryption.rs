@@ -92,7 +92,7 @@ fn shown(state: &State, call: &AdmittedCall) -> Result<v1::Encryption, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut shown = convert::encryption::fleet(state);
     if grant.visibility().is_some() {
-        shown.tenants.retain(|slug| state.find_tenant(slug).is_ok_and(|tenant| grant.sees(state, tenant)));
+        shown.tenants.retain(|slug| state.find_tenant(slug).is_ok_and(|tenant| grant.can_see(state, tenant)));
     }
     Ok(shown)
 }

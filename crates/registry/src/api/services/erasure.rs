@@ -49,7 +49,7 @@ impl ErasureService for ErasureHandler {
             Intent::new(Command::Backup(backup::Command::Erase(command))).once(key).with_consequences(left);
         let outcome = self.ctx.propose_harmful(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &outcome.answer else {
-            return Err(status::odd_answer("an operation"));
+            return Err(status::unexpected_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
         let liveness = self.ctx.liveness().await;
@@ -67,7 +67,7 @@ impl ErasureService for ErasureHandler {
         lookup::check_short_text("tenant", &wire.tenant)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-        let Some(tenant) = erase::last_erased(&state, &wire.tenant).filter(|id| grant.sees_id(id)) else {
+        let Some(tenant) = erase::last_erased(&state, &wire.tenant).filter(|id| grant.can_see_id(id)) else {
             let why = format!(
                 "no erasure of tenant {} was found; `reeve tenant erase` erases a deleted tenant",
                 wire.tenant
@@ -107,7 +107,7 @@ impl ErasureHandler {
         };
         let mut family = {
             let grant = policy::authorize_role(state, &call.caller, call.action())?;
-            lineage.family(state, tenant, &|id| grant.sees_id(id))
+            lineage.family(state, tenant, &|id| grant.can_see_id(id))
         };
         let (archive, all, id, mut whole) =
             (self.ctx.node.archive.clone(), state.clone(), tenant.clone(), family.clone());
@@ -124,7 +124,7 @@ impl ErasureHandler {
 fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<TenantId, Status> {
     let mut found = erase::find(state, text);
     found.extend(state.find_tenant(text).ok().map(|tenant| &tenant.id));
-    found.retain(|id| grant.sees_id(id));
+    found.retain(|id| grant.can_see_id(id));
     found.dedup();
     match found.as_slice() {
         [] => {

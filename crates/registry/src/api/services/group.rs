@@ -48,7 +48,7 @@ impl GroupService for GroupHandler {
         let intent = Intent::new(Command::CreateRegion(region)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Region(name) = &answered.answer else {
-            return Err(status::odd_answer("a region"));
+            return Err(status::unexpected_answer("a region"));
         };
         Ok(Response::new(v1::CreateRegionResponse {
             region: answered.state.regions.get(name).map(convert::region),
@@ -250,7 +250,7 @@ impl GroupHandler {
     async fn changed(&self, answered: &ProposalOutcome) -> Result<Option<v1::Group>, Status> {
         match &answered.answer {
             Answer::Group(name) => Ok(self.shown(&answered.state, name).await),
-            _ => Err(status::odd_answer("a group")),
+            _ => Err(status::unexpected_answer("a group")),
         }
     }
 }

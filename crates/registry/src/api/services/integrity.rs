@@ -159,7 +159,7 @@ fn select<'a>(
             let placed = state.placed.get(&name).into_iter().flatten();
             let tenants = placed.filter_map(|id: &TenantId| state.tenant(id).ok());
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
-                tenants.partition(|tenant| grant.sees(state, tenant));
+                tenants.partition(|tenant| grant.can_see(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
             // Add the `None` entry only if the caller may see every tenant in the group. That entry covers the old
             // databases that restores have replaced, so its result could mention any tenant in the group.

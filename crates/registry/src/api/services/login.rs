@@ -217,7 +217,7 @@ impl LoginHandler {
     }
 
     async fn release(&self, call: &AdmittedCall, login: LoginId) -> Result<(), Status> {
-        let permit = policy::decide(&self.ctx.state(), &call.caller, Action::KnowSelf, None)?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, Action::UseOwnIdentity, None)?;
         let intent = Intent::new(Command::Login(LoginCommand::Release { login }));
         self.ctx.propose(call, permit, intent).await.map(drop)
     }

@@ -156,7 +156,7 @@ impl MaintenanceHandler {
         let intent = Intent::new(Command::Maintenance(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Maintenance(id) = &answered.answer else {
-            return Err(status::odd_answer("a maintenance run"));
+            return Err(status::unexpected_answer("a maintenance run"));
         };
         self.detailed(call, &answered.state, id).await
     }
@@ -275,7 +275,7 @@ fn select(
     filters.check_names(state).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let tenants = state.tenants.values();
     let tenants =
-        tenants.filter(|one| is_in_use(one) && filters.matches(state, one) && grant.sees(state, one));
+        tenants.filter(|one| is_in_use(one) && filters.matches(state, one) && grant.can_see(state, one));
     let tenants: Vec<TenantId> = tenants.map(|one| one.id.clone()).collect();
     match tenants.len() {
         count if count > TENANTS_MAX => bad(&format!(
@@ -298,7 +298,8 @@ fn find<'a>(state: &'a State, call: &AdmittedCall, id: &MaintenanceId) -> Result
 }
 
 fn is_visible(state: &State, grant: &RoleGrant<'_>, run: &Run) -> bool {
-    let sees = |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| grant.sees(state, tenant));
+    let can_see = |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| grant.can_see(state, tenant));
     let may_see_deleted = run.deleted == 0 || grant.has_fleet_scope();
-    grant.sees_everything() || (may_see_deleted && run.tenants().next().is_some() && run.tenants().all(sees))
+    grant.can_see_everything()
+        || (may_see_deleted && run.tenants().next().is_some() && run.tenants().all(can_see))
 }

@@ -100,8 +100,8 @@ impl MaskService for BackupHandler {
         let state = &reading.state;
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let ids = pagination::behind(&state.masks.copies, after.as_ref()).map(|(id, _)| id);
-        let (shown, next_page_token) = page.cut(ids.filter(|id| grant.sees_id(id)), ToString::to_string);
-        let copy = |id: &TenantId| convert::mask::copy(state, id, |original| grant.sees_id(original));
+        let (shown, next_page_token) = page.cut(ids.filter(|id| grant.can_see_id(id)), ToString::to_string);
+        let copy = |id: &TenantId| convert::mask::copy(state, id, |original| grant.can_see_id(original));
         Ok(Response::new(v1::ListCopiesResponse {
             copies: shown.into_iter().filter_map(copy).collect(),
             next_page_token,
@@ -127,7 +127,7 @@ impl MaskService for BackupHandler {
         let intent = self.checking_schema(&call, command, key).await?;
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let grant = policy::authorize_role(&outcome.state, &call.caller, call.action())?;
-        let copy = convert::mask::copy(&outcome.state, &tenant, |original| grant.sees_id(original));
+        let copy = convert::mask::copy(&outcome.state, &tenant, |original| grant.can_see_id(original));
         Ok(Response::new(v1::SetCopyExpiryResponse { copy }))
     }
 

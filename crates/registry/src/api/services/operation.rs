@@ -80,7 +80,7 @@ impl OperationService for OperationHandler {
         let order = self.ctx.newest.of(operations);
         let entries = operation_index::behind(operations, &order, after.as_ref())
             .filter(about)
-            .filter(|o| grant.sees_operation(o))
+            .filter(|o| grant.can_see_operation(o))
             .filter(|o| wanted.is_none_or(|status| o.status == status));
         let (shown, next_page_token) = page.cut(entries, |o| OperationSortKey::of(o).to_string());
         let liveness = self.ctx.liveness().await;
@@ -217,7 +217,7 @@ impl OperationHandler {
         // operation.
         let state = self.ctx.state_with(call, |state| state.operations.contains_key(id)).await?;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-        if state.operations.get(id).is_some_and(|known| !grant.sees_operation(known)) {
+        if state.operations.get(id).is_some_and(|known| !grant.can_see_operation(known)) {
             return Err(convert::refusal(&Refusal::OperationNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
@@ -230,7 +230,7 @@ impl OperationHandler {
     async fn found(&self, call: &AdmittedCall, state: &State, id: &OperationId) -> Result<Operation, Status> {
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let found = self.ctx.find_operation(state, id).await?;
-        let found = found.filter(|operation| grant.sees_operation(operation));
+        let found = found.filter(|operation| grant.can_see_operation(operation));
         found.ok_or_else(|| convert::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
@@ -247,15 +247,15 @@ impl OperationHandler {
             if operation.has_ended() {
                 return Ok((operation, reading));
             }
-            let mut news = match self.ctx.node.hub.watch(reading.state.revision) {
-                Ok(news) => news,
+            let mut subscription = match self.ctx.node.hub.watch(reading.state.revision) {
+                Ok(subscription) => subscription,
                 // The revision is too old to subscribe from, so restart from the current State.
                 Err(_) => {
                     reading = self.ctx.stale();
                     continue;
                 }
             };
-            let Ok(item) = timeout_at(until, about(&mut news, id)).await else {
+            let Ok(item) = timeout_at(until, about(&mut subscription, id)).await else {
                 let reading = self.ctx.stale();
                 return Ok((self.found(call, &reading.state, id).await?, reading));
             };
@@ -286,10 +286,10 @@ impl OperationHandler {
             if operation.has_ended() {
                 return Ok(());
             }
-            if let Ok(mut news) = self.ctx.node.hub.watch(reading.state.revision) {
+            if let Ok(mut subscription) = self.ctx.node.hub.watch(reading.state.revision) {
                 tokio::select! {
                     () = send.closed() => return Ok(()),
-                    revision = about(&mut news, id) => match revision {
+                    revision = about(&mut subscription, id) => match revision {
                         Some(revision) => self.ctx.reach(revision).await,
                         None => tokio::time::sleep(POLL_INTERVAL).await,
                     },
@@ -304,9 +304,12 @@ type WatchSender = mpsc::Sender<Result<v1::WatchOperationResponse, Status>>;
 
 /// Waits for the next change to the operation, and returns its revision. Returns `None` if the subscription ends or
 /// skips any changes.
-async fn about(news: &mut crate::watch::Subscription, id: &OperationId) -> Option<reeve_domain::Revision> {
+async fn about(
+    subscription: &mut crate::watch::Subscription,
+    id: &OperationId,
+) -> Option<reeve_domain::Revision> {
     loop {
-        let WatchItem::Batch(batch) = news.next().await? else {
+        let WatchItem::Batch(batch) = subscription.next().await? else {
             return None;
         };
         let touched = |event: &Event| matches!(event, Event::Operation(about) if about == id);

@@ -200,7 +200,7 @@ fn push_response(
     answer: &Answer,
 ) -> Result<v1::PushSchemaResponse, Status> {
     let Answer::Schema(pushed) = answer else {
-        return Err(status::odd_answer("a schema"));
+        return Err(status::unexpected_answer("a schema"));
     };
     let Pushed { kept, added, .. } = **pushed;
     let versions = state.schemas.get(name).into_iter().flat_map(|channel| &channel.versions);
@@ -224,7 +224,7 @@ fn push_response(
 fn tenant_counts<'a>(state: &'a State, call: &AdmittedCall) -> Result<BTreeMap<&'a Name, u32>, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut counts = BTreeMap::new();
-    for tenant in state.tenants.values().filter(|tenant| grant.sees(state, tenant)) {
+    for tenant in state.tenants.values().filter(|tenant| grant.can_see(state, tenant)) {
         *counts.entry(&tenant.schema.channel).or_default() += 1;
     }
     Ok(counts)

@@ -42,6 +42,6 @@ pub(super) fn tenant(ctx: &HandlerContext, prefix: &str, channel: Name) -> Resul
 pub(super) fn operation_id(answer: &Answer) -> Result<String, Status> {
     match answer {
         Answer::Operation { operation, .. } => Ok(operation.to_string()),
-        _ => Err(status::odd_answer("an operation")),
+        _ => Err(status::unexpected_answer("an operation")),
     }
 }

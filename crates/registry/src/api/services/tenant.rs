@@ -131,7 +131,7 @@ impl TenantService for TenantHandler {
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let entries = pagination::behind(&state.tenants, after.as_ref())
             .map(|(_, tenant)| tenant.as_ref())
-            .filter(|tenant| grant.sees(state, tenant))
+            .filter(|tenant| grant.can_see(state, tenant))
             .filter(|tenant| wanted.is_none_or(|status| tenant.status == status))
             .filter(|tenant| region.as_ref().is_none_or(|region| region_of(state, tenant) == Some(region)));
         let (shown, next_page_token) = page.cut(entries, |tenant| tenant.id.to_string());
@@ -376,14 +376,14 @@ pub(super) fn shown(state: &State, id: &TenantId) -> Option<v1::Tenant> {
 fn changed(answered: &ProposalOutcome) -> Result<Option<v1::Tenant>, Status> {
     match &answered.answer {
         Answer::Tenant(id) => Ok(shown(&answered.state, id)),
-        _ => Err(status::odd_answer("a change of a tenant")),
+        _ => Err(status::unexpected_answer("a change of a tenant")),
     }
 }
 
 pub(super) fn operation_of(answered: &ProposalOutcome) -> Result<(OperationId, TenantId), Status> {
     match &answered.answer {
         Answer::Operation { operation, tenant } => Ok((operation.clone(), tenant.clone())),
-        _ => Err(status::odd_answer("an operation")),
+        _ => Err(status::unexpected_answer("an operation")),
     }
 }
 

@@ -119,8 +119,8 @@ impl TenantSearch {
         let search = move || -> Result<v1::ListTenantsResponse, Status> {
             let state = &reading.state;
             let grant = policy::authorize_role(state, &caller, action)?;
-            let sees = |tenant: &Tenant| grant.sees(state, tenant);
-            let (listed, next_page_token) = self.find(state, &index, overviews.as_ref(), &sees)?;
+            let can_see = |tenant: &Tenant| grant.can_see(state, tenant);
+            let (listed, next_page_token) = self.find(state, &index, overviews.as_ref(), &can_see)?;
             let (tenants, overviews): (Vec<_>, Vec<_>) = listed.into_iter().unzip();
             Ok(v1::ListTenantsResponse {
                 tenants,
@@ -138,13 +138,13 @@ impl TenantSearch {
         state: &State,
         index: &TenantIndex,
         overviews: Option<&Overviews>,
-        sees: &dyn Fn(&Tenant) -> bool,
+        can_see: &dyn Fn(&Tenant) -> bool,
     ) -> Result<Listed, BadField> {
         let by = match self.sort {
             Sort::Load(by) => by,
             Sort::Indexed(order) => {
                 let found = index.find(&state.tenants, &self.words, order, self.page.after.as_ref());
-                return Ok(self.cut(state, found.tenants(), overviews, sees, |tenant| order.key(tenant)));
+                return Ok(self.cut(state, found.tenants(), overviews, can_see, |tenant| order.key(tenant)));
             }
         };
         let (ranking, start) = match &self.page.after {
@@ -165,7 +165,7 @@ impl TenantSearch {
         // The page token holds the tenant's id, not its position in the ranking. A caller may be allowed to see only
         // some tenants, and the position would reveal how many others exist.
         let key = |tenant: &Tenant| format!("{} {}", ranking.id, tenant.id);
-        Ok(self.cut(state, tenants, overviews, sees, key))
+        Ok(self.cut(state, tenants, overviews, can_see, key))
     }
 
     /// Filters the already sorted tenants, and stops once the page is full.
@@ -174,7 +174,7 @@ impl TenantSearch {
         state: &State,
         tenants: impl Iterator<Item = &'a Tenant>,
         overviews: Option<&Overviews>,
-        sees: &dyn Fn(&Tenant) -> bool,
+        can_see: &dyn Fn(&Tenant) -> bool,
         key: impl Fn(&Tenant) -> String,
     ) -> Listed {
         let (region, group) = (self.region.as_ref(), self.group.as_ref());
@@ -183,7 +183,7 @@ impl TenantSearch {
             .filter(|tenant| self.status.is_none_or(|status| tenant.status == status))
             .filter(|tenant| group.is_none_or(|group| tenant.placement.group == *group))
             .filter(|tenant| region.is_none_or(|region| region_of(state, tenant) == Some(region)))
-            .filter(|tenant| sees(tenant))
+            .filter(|tenant| can_see(tenant))
             .map(|tenant| (tenant, overviews.map(|all| all.of(state, tenant))))
             .filter(|(_, overview)| self.health.is_empty() || overview.as_ref().is_some_and(has_health));
         let (shown, next_page_token) = self.page.cut(entries, |(tenant, _)| key(tenant));

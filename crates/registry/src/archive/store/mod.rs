@@ -65,7 +65,7 @@ pub(super) struct Store {
     /// reliable, because the store may have lost the item.
     is_checked: AtomicBool,
     /// Describes minor damage that `open` found. The store is still usable.
-    oddity: Option<String>,
+    minor_damage: Option<String>,
 }
 
 impl Store {
@@ -99,7 +99,7 @@ impl Store {
             failure: OnceLock::new(),
             end: AtomicU64::new(0),
             is_checked: AtomicBool::new(false),
-            oddity: None,
+            minor_damage: None,
         };
         let end = store.blocks.last()?.and_then(|(key, _)| revision(&key));
         store.end = AtomicU64::new(end.unwrap_or_default());
@@ -114,7 +114,7 @@ impl Store {
         let durable = match watermark::read(dir).map_err(disk("reading the durable watermark"))? {
             Ok(durable) => durable,
             Err(odd) => {
-                store.oddity = Some(odd);
+                store.minor_damage = Some(odd);
                 0
             }
         };
@@ -133,8 +133,8 @@ impl Store {
         Ok(store)
     }
 
-    pub fn oddity(&self) -> Option<String> {
-        self.oddity.clone()
+    pub fn minor_damage(&self) -> Option<String> {
+        self.minor_damage.clone()
     }
 
     pub fn is_checked(&self) -> bool {

@@ -80,7 +80,7 @@ impl Store {
             return self.know(known);
         }
         let firsts = records.filter(|(record, at)| self.audit.note(&record.shard, record.sequence, *at));
-        self.owe(PendingWrite {
+        self.defer(PendingWrite {
             at: now,
             records: changes.len(),
             shards: firsts.map(|(record, _)| record.shard.clone()).collect(),
@@ -198,11 +198,11 @@ impl Store {
 
     /// Replaces the coverage and stores it. If storing fails, the coverage stays in the backlog and is stored later.
     pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
-        self.owe(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
+        self.defer(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
         self.write_down(|_| true)
     }
 
-    fn owe(&self, owed: PendingWrite) {
+    fn defer(&self, owed: PendingWrite) {
         *self.known.lock() = owed.known.clone();
         self.backlog.lock().push(owed);
     }

@@ -25,7 +25,7 @@ fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
     follow(&archive, &fleet);
     write(&archive, &changes);
     let began = Instant::now();
-    while !archive.seems_whole() {
+    while !archive.seems_complete() {
         assert!(began.elapsed() < TIMEOUT, "the archive never became complete");
         std::thread::yield_now();
     }

@@ -38,7 +38,7 @@ fn while_the_archive_opens_it_is_incomplete_and_accepts_writes_but_rejects_reads
 
     let slow = Arc::new(BlockingCipher(Default::default()));
     let archive = open_behind(dir.path(), slow.clone());
-    assert!(!archive.seems_whole() && !archive.is_whole());
+    assert!(!archive.seems_complete() && !archive.is_complete());
     // Write more changes than the queue holds.
     changes.extend(fleet.changes(QUEUE_MAX + 5));
     write(&archive, &changes[3..]);
@@ -51,7 +51,7 @@ fn while_the_archive_opens_it_is_incomplete_and_accepts_writes_but_rejects_reads
     assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes[..20]);
     let last = &changes[changes.len() - 1..];
     assert_eq!(archive.changes(last[0].revision, 20).unwrap(), last);
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
 }
 
 #[test]
@@ -125,5 +125,5 @@ fn changes_buffered_at_shutdown_are_replayed_from_the_log_without_a_gap() {
     write(&archive, &changes[3..]);
     follow(&archive, &fleet);
     assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes);
-    assert!(archive.seems_whole());
+    assert!(archive.seems_complete());
 }

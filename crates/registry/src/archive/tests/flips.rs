@@ -194,7 +194,7 @@ fn a_check_reports_lost_blocks_and_index_entries_and_nothing_else() {
     checked(&archive).unwrap();
     let locations = archive.damages().locations().join("\n");
     assert!(locations.contains("lost record 319 of shard fleet"), "{locations}");
-    assert!(archive.is_whole() && is_all_there(&archive, &changes).unwrap());
+    assert!(archive.is_complete() && is_all_there(&archive, &changes).unwrap());
 }
 
 #[test]

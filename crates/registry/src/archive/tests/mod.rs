@@ -225,7 +225,7 @@ fn flushed_changes_survive_a_restart() {
     assert_eq!(archive.records("fleet", 701, 100).unwrap().len(), 0);
     assert_eq!(archive.changes(Revision(1), 1_000).unwrap(), changes);
     assert_eq!(archive.events(Revision(699), 10).unwrap(), [(Revision(700), [Event::Node].into())]);
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn writes_are_synced_without_waiting_for_a_snapshot() {
         change.events = vec![Event::Node; 1_000].into();
     }
     write(&archive, &changes);
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     let unsynced = archive.shared.store().unwrap().unsynced.load(Ordering::Relaxed);
     assert!(unsynced < UNSYNCED_MAX, "{unsynced} bytes are not synced");
 }
@@ -280,7 +280,7 @@ fn reads_across_a_gap_fail_until_it_is_filled() {
 
     write(&archive, &changes[10..20]);
     assert_eq!(archive.records("fleet", 1, 100).unwrap().len(), 30);
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     assert_eq!(archive.operation(&unknown).unwrap(), None);
 }
 
@@ -314,7 +314,7 @@ fn revisions_that_a_restore_skipped_are_not_a_gap() {
     write(&archive, &before);
     assert_eq!(archive.gap().unwrap(), Some((Revision(1_000_005), Revision(1_000_007))));
     write(&archive, &after);
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     let all = [before, after.clone()].concat();
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
     assert_eq!(archive.changes(Revision(77), 100).unwrap(), after);
@@ -323,7 +323,7 @@ fn revisions_that_a_restore_skipped_are_not_a_gap() {
     archive.flush_durable().unwrap();
     close(archive);
     let archive = open(dir.path());
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
 
     // The read below asks for 100 changes. The store's last revision is far above 100, but the store holds only seven
@@ -394,14 +394,14 @@ fn an_archive_is_incomplete_until_it_catches_up_with_an_installed_snapshot() {
     let changes = fleet.changes(20);
     let archive = open(dir.path());
     write(&archive, &changes[..5]);
-    assert!(archive.seems_whole());
+    assert!(archive.seems_complete());
     archive.reach(&fleet.state()).unwrap();
-    assert!(!archive.seems_whole(), "the archive must be incomplete even before the gap is recorded");
+    assert!(!archive.seems_complete(), "the archive must be incomplete even before the gap is recorded");
     assert!(archive.gap().unwrap().is_some());
-    assert!(!archive.seems_whole());
+    assert!(!archive.seems_complete());
     write(&archive, &changes[5..]);
     assert!(archive.gap().unwrap().is_none());
-    assert!(archive.seems_whole());
+    assert!(archive.seems_complete());
 }
 
 /// Copies the folder as it would be if the process were killed now.

@@ -105,7 +105,7 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
 
     apply(&mut machine, 10..30).await;
     // The changes are in the store, but not yet synced to disk.
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     machine.snapshot().await.unwrap();
     let revision = machine.state_reader()().revision;
     let after = match synced_upto(folder.path()) == revision {

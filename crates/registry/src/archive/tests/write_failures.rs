@@ -72,7 +72,7 @@ fn while_writes_fail_gaps_are_tracked_but_not_fetched() {
     write(&archive, &fleet.changes(10)[..1]);
     follow(&archive, &fleet);
     assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(10))));
-    assert!(archive.is_behind() && !archive.seems_whole());
+    assert!(archive.is_behind() && !archive.seems_complete());
     assert_eq!(archive.wanted().unwrap(), None);
     disk.fill(false);
     assert_eq!(archive.wanted().unwrap(), Some((Revision(2), Revision(10))));
@@ -103,12 +103,12 @@ fn a_failed_flush_of_fetched_changes_is_retried_with_pauses_until_it_succeeds() 
     disk.fill(true);
     let began = Instant::now();
     archive.write_all(changes).unwrap();
-    assert!((0..200).all(|_| !archive.is_whole()));
+    assert!((0..200).all(|_| !archive.is_complete()));
     let tries = disk.refused.load(Ordering::SeqCst);
     assert!(tries > 0 && AGAIN * (tries - 1) <= began.elapsed(), "{tries} tries");
 
     disk.fill(false);
-    while !archive.is_whole() {
+    while !archive.is_complete() {
         assert!(began.elapsed() < TIMEOUT, "the flush was not retried");
     }
 }

@@ -137,7 +137,7 @@ impl Destination {
         // The new backup must sort last, even if the previous leader's clock was ahead.
         let slot = Slot(wall().0.max(seen.newest().map_or(0, |newest| newest.0 + 1)));
         // Confirm leadership first: a deposed leader may not know yet that it was replaced.
-        if !node.archive.is_whole() || policy::for_controller(&node.consensus).await.is_err() {
+        if !node.archive.is_complete() || policy::for_controller(&node.consensus).await.is_err() {
             debug!("backup postponed: the archive is not complete, or leadership is not confirmed");
             self.paused_until = after(registry::pause_ms(0));
             return Ok((store, seen));

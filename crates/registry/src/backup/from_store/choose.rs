@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use reeve_domain::Stamp;
 use reeve_domain::backup::Backup;
-use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_storage::store::{Location, Reason, Store};
 
 use super::Request;
@@ -118,7 +118,7 @@ pub(super) async fn other_clusters(store: &Store, chosen: &Header) -> Result<Oth
 
 impl OtherClusters {
     /// Removes those of the `unlisted` backups that are probably another cluster's, and names those that might be.
-    pub(super) fn sift(&self, unlisted: &mut Vec<Backup>, url: &str) -> Vec<Note> {
+    pub(super) fn remove_foreign(&self, unlisted: &mut Vec<Backup>, url: &str) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Some(since) = self.since {
             let doubtful = unlisted.extract_if(.., |backup| backup.data_time >= since).count();
@@ -203,7 +203,8 @@ mod tests {
         ] {
             let at = |hour: Option<u64>| hour.map(|hour| backup(hour).data_time);
             let mut unlisted = vec![backup(11), backup(13)];
-            let notes = OtherClusters { since: at(since), replaced: at(replaced) }.sift(&mut unlisted, "URL");
+            let notes = OtherClusters { since: at(since), replaced: at(replaced) }
+                .remove_foreign(&mut unlisted, "URL");
             assert_eq!((unlisted.len(), notes.len()), (kept, usize::from(note.is_some())), "{notes:?}");
             assert!(notes.iter().zip(note).all(|(found, note)| found.what.ends_with(note)), "{notes:?}");
         }

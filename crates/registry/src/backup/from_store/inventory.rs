@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use reeve_domain::audit::store::layout::MARKER;
 use reeve_domain::backup::wal_archive::Range;
 use reeve_domain::backup::{Backup, BackupRef, Kind, Status};
-use reeve_domain::cluster::registry_restore::found_store::{
+use reeve_domain::cluster::registry_restore::recovery_store::{
     self, FoundArchive, FoundDeletion, Inventory, Note,
 };
 use reeve_domain::values::Name;
@@ -131,7 +131,7 @@ pub(super) async fn newer_backups(
 ) -> Result<Vec<Backup>, StoreError> {
     let tenants = inventory.backups.keys().filter(|id| !state.tombstones.contains_key(*id));
     let reads = stream::iter(tenants.clone())
-        .map(|id| manifests(store, root, id, found_store::unlisted_backups(state, id, inventory)));
+        .map(|id| manifests(store, root, id, recovery_store::unlisted_backups(state, id, inventory)));
     let read: Vec<_> = reads.buffered(TENANTS_AT_ONCE).try_collect().await?;
     let mut newer = Vec::new();
     for (tenant, found) in tenants.zip(read) {
@@ -152,7 +152,7 @@ pub(super) async fn newer_backups(
             let backups = found.intact.into_iter().map(|(id, manifest)| {
                 listed(BackupRef { store: name.clone(), owner: tenant.clone(), id }, &manifest)
             });
-            newer.extend(backups.filter(|backup| found_store::is_newer(state, tenant, backup.data_time)));
+            newer.extend(backups.filter(|backup| recovery_store::is_newer(state, tenant, backup.data_time)));
         } else if let Some((_, manifest)) = found.intact.first() {
             notes.push(Note::new(
                 format!(

@@ -17,9 +17,9 @@ use reeve_domain::backup::store::{S3, encryption};
 use reeve_domain::backup::wal_archive::wal_key_of;
 use reeve_domain::cluster::keys::{Ring, first_id};
 use reeve_domain::cluster::registry_restore::forecast::{self, Forecast};
-use reeve_domain::cluster::registry_restore::found_store::{self, Inventory, Note};
 use reeve_domain::cluster::registry_restore::other_copies::Holdings;
 use reeve_domain::cluster::registry_restore::ownership::{self, Takeover};
+use reeve_domain::cluster::registry_restore::recovery_store::{self, Inventory, Note};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State};
 use reeve_storage::store::{Inline, Location, Reason, S3Settings, Store, StoreError};
@@ -88,18 +88,18 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
     }
     notes.extend(open_keys(&store, &root, state, &mut inventory).await?);
     notes.extend(inventory::read_deletions(&store, state, &mut inventory).await);
-    let recorded = found_store::identify(state, &inventory).map_err(Error::Unfit)?.clone();
+    let recorded = recovery_store::identify(state, &inventory).map_err(Error::Unfit)?.clone();
     let mut newer =
         inventory::newer_backups(&store, &recorded.name, &root, state, &inventory, &mut notes).await?;
     request.replace_keys(&root, state)?;
     let given = Holdings { inventory: &inventory, newer: &newer };
     let newer_copies = other_copies::ahead(&request, &root, state, &recorded, given, &mut notes).await;
     let others = choose::other_clusters(&store, &backup.inside.header).await?;
-    notes.extend(others.sift(&mut newer, &request.url));
+    notes.extend(others.remove_foreign(&mut newer, &request.url));
     let s3 = request.sealed_s3(&root, &recorded.name, &request.url)?;
     let s3 = s3.map(|s3| encryption::recovered(state, &recorded, &request.url, s3));
     let s3 = s3.transpose().map_err(Error::Unfit)?;
-    notes.extend(found_store::adopt(state, &recorded, s3, &inventory, newer));
+    notes.extend(recovery_store::adopt(state, &recorded, s3, &inventory, newer));
     notes.extend(ownership::take_over(state, &recorded, &request.takeover));
     let saved = Stamp(backup.inside.header.saved_ms);
     let forecast = Forecast { newer_copies, ..forecast::of(state, &recorded, &inventory, saved, notes) };

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use reeve_domain::State;
 use reeve_domain::backup::{Backup, Store};
-use reeve_domain::cluster::registry_restore::found_store::{Inventory, Note};
 use reeve_domain::cluster::registry_restore::other_copies::{self, Holdings};
+use reeve_domain::cluster::registry_restore::recovery_store::{Inventory, Note};
 use reeve_storage::backup::pgbackrest::ROOT;
 use reeve_storage::store::Location;
 

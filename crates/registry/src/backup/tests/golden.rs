@@ -83,7 +83,7 @@ async fn the_golden_file_is_valid_and_only_a_supported_cluster_version_is_restor
     let copy = dir.path().join("archive");
     copy_folder(&data.join("archive"), &copy);
     let archive = Archive::open(copy, cipher).unwrap();
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     let mut chain = Verifier::new("fleet");
     let mut last = String::new();
     for record in archive.records("fleet", 1, 1_000).unwrap() {

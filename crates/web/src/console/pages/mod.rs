@@ -53,10 +53,12 @@ pub(super) struct PageRoute {
 /// the pieces in `markup`. Then add a row here, and add the page's texts to `vi.tsv`.
 pub(super) fn all() -> Vec<PageRoute> {
     vec![
-        page("/", Action::KnowSelf, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),
+        page("/", Action::UseOwnIdentity, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),
         page("/alerts", Action::ReadAlert, |visit| Box::pin(alerts::page(visit))).in_menu("Alerts"),
-        page("/runbooks", Action::KnowSelf, |visit| Box::pin(async move { runbooks::page(visit) })),
-        page("/runbooks/{runbook}", Action::KnowSelf, |visit| Box::pin(async move { runbooks::page(visit) })),
+        page("/runbooks", Action::UseOwnIdentity, |visit| Box::pin(async move { runbooks::page(visit) })),
+        page("/runbooks/{runbook}", Action::UseOwnIdentity, |visit| {
+            Box::pin(async move { runbooks::page(visit) })
+        }),
         page("/tenants", Action::ReadTenant, |visit| Box::pin(tenants::page(visit))).in_menu("Tenants"),
         page("/tenants/{tenant}", Action::ReadTenant, |visit| Box::pin(tenant::page(visit))),
         page("/groups", Action::ReadGroup, |visit| Box::pin(groups::list_page(visit))).in_menu("Groups"),

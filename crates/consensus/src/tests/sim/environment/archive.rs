@@ -37,7 +37,7 @@ impl SimArchive {
         self.0.lock().has_hole = true;
     }
 
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         !self.0.lock().has_hole
     }
 
@@ -55,7 +55,7 @@ pub async fn keep_whole(world: SimCluster, node: u64) {
         };
         let others = world.running().into_iter().filter(|other| *other != node);
         let mut archives = others.filter_map(|other| world.sim_archive(other));
-        if !own.is_whole() && archives.any(|sim_archive| sim_archive.is_whole()) {
+        if !own.is_complete() && archives.any(|sim_archive| sim_archive.is_complete()) {
             own.fill();
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A rollback is not always an error: some frameworks end every read with one. So only a large change counts.
 
-use super::errors::Rise;
+use super::errors::ErrorRates;
 use crate::ids::Stamp;
 use crate::tenant::traffic::Interval;
 
@@ -19,7 +19,7 @@ const ROLLBACKS_FOR_RATIO: u64 = 3;
 
 /// Compares the intervals after `migrated` with those from `baseline_from` until then. Returns `None` if no whole
 /// interval has passed since the migration.
-pub(super) fn compare(intervals: &[Interval], baseline_from: Stamp, migrated: Stamp) -> Option<Rise> {
+pub(super) fn compare(intervals: &[Interval], baseline_from: Stamp, migrated: Stamp) -> Option<ErrorRates> {
     // The first interval after each of the two times began before that time.
     let (earlier, later) = intervals.split_at(intervals.partition_point(|one| one.end <= migrated));
     let outdated = earlier.partition_point(|one| one.end <= baseline_from);
@@ -40,7 +40,7 @@ pub(super) fn compare(intervals: &[Interval], baseline_from: Stamp, migrated: St
         (false, false) => None,
     };
     let expected = (usual * new.commits as f64) as u64;
-    Some(Rise {
+    Some(ErrorRates {
         before: old.rollbacks,
         since: new.rollbacks,
         new: if rolls_back { new.rollbacks.saturating_sub(expected) } else { 0 },

@@ -48,7 +48,7 @@ pub struct Comparison<'a> {
 
 /// The figures of a [`Comparison`], from the server's log or from its counters.
 #[derive(Default)]
-pub(super) struct Rise {
+pub(super) struct ErrorRates {
     pub before: u64,
     pub since: u64,
     pub new: u64,
@@ -100,7 +100,7 @@ impl Rollout {
 
     /// Decides whether the rollout pauses or starts its next wave. Returns `None` while it must keep watching. `asked`
     /// is the time before the agents were asked for the counts in `compared`.
-    pub fn judge_errors(&self, compared: &[Comparison<'_>], asked: Stamp) -> Option<Move> {
+    pub fn decide_on_errors(&self, compared: &[Comparison<'_>], asked: Stamp) -> Option<Move> {
         if !self.awaits_error_check {
             return None;
         }
@@ -149,15 +149,15 @@ impl<'a> Watched<'a> {
             }
             None => rise.is_none().then(|| NOT_READ.to_owned()),
         };
-        let Rise { before, since, new, top, is_broken } = match rise.unwrap_or_default() {
+        let ErrorRates { before, since, new, top, is_broken } = match rise.unwrap_or_default() {
             rise if self.is_comparable(now) => rise,
-            rise => Rise { before: rise.before, since: rise.since, ..Rise::default() },
+            rise => ErrorRates { before: rise.before, since: rise.since, ..ErrorRates::default() },
         };
         Comparison { watched: self, before, since, new, top, is_broken, not_checked }
     }
 
     /// Compares the errors in the server's log. Errors of personal logins are left out.
-    fn compare_logged(&self, errors: &TenantErrors) -> Rise {
+    fn compare_logged(&self, errors: &TenantErrors) -> ErrorRates {
         let is_counted = |one: &&ErrorCount| one.kind.cause != Cause::PersonalLogin;
         let total = |all: &[ErrorCount]| all.iter().filter(is_counted).map(|one| one.count).sum::<u64>();
         let rises = errors.since.iter().filter(is_counted).map(|one| {
@@ -165,7 +165,7 @@ impl<'a> Watched<'a> {
         });
         let rises: Vec<(bool, u64, &ErrorKind)> = rises.filter(|(_, new, _)| *new > 0).collect();
         let top = rises.iter().max();
-        Rise {
+        ErrorRates {
             before: total(&errors.before),
             since: total(&errors.since),
             new: rises.iter().map(|(_, new, _)| new).sum(),

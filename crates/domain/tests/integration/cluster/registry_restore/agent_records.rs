@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use reeve_domain::audit::Verifier;
 use reeve_domain::cluster::agent_record::{
-    HostedTenant, NUMBER_MAX, Statement, StatementBody, Subject, of_group, of_tenant, says_the_same, state_to,
+    HostedTenant, NUMBER_MAX, Statement, StatementBody, Subject, has_same_record, of_group, of_tenant,
+    state_to,
 };
 use reeve_domain::cluster::registry_restore::{
     ConflictCause, Restore, RestoreOutcome, RestoredState, restore,
@@ -38,7 +39,7 @@ impl AgentStore {
             let placed = state.placed.get(&group.name).into_iter().flatten().cloned();
             let ids: BTreeSet<TenantId> = known.chain(placed).collect();
             let is_changed = |id: &&TenantId| match (self.seen.tenants.get(*id), state.tenants.get(*id)) {
-                (Some(seen), Some(now)) => !says_the_same(seen, now),
+                (Some(seen), Some(now)) => !has_same_record(seen, now),
                 _ => true,
             };
             bodies.extend(ids.iter().filter(is_changed).filter_map(|id| of_tenant(state, &group.name, id)));
@@ -103,7 +104,7 @@ fn serves(state: &State, domain: &str) -> bool {
 }
 
 fn say(world: &mut TestCluster, command: Command) -> reeve_domain::Applied {
-    world.say(command)
+    world.propose(command)
 }
 
 fn id(serial: u64) -> TenantId {
@@ -129,7 +130,7 @@ fn records_restore_missing_tenants_and_update_stale_ones() {
     kept.hear(&world.state);
 
     let (state, restored) = merged(&snapshot, kept.all());
-    assert_eq!(fate(&restored, 3), Some((RestoreOutcome::CameBack, vec![])));
+    assert_eq!(fate(&restored, 3), Some((RestoreOutcome::Recovered, vec![])));
     assert_eq!(fate(&restored, 2), Some((RestoreOutcome::Updated, vec![])));
     assert_eq!(fate(&restored, 1), None);
     for domain in ["cho-ray.example", "bach-mai.example", "hue.example"] {
@@ -206,7 +207,7 @@ fn a_tenant_with_a_deletion_record_or_no_record_is_fenced_until_resumed_or_delet
         matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::Gone { .. }]))
     );
     assert!(
-        matches!(fate(&restored, 2), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::Unheard { .. }]))
+        matches!(fate(&restored, 2), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::NoAgentRecord { .. }]))
     );
     assert!(!serves(&state, "cho-ray.example") && !serves(&state, "hue.example"));
 
@@ -286,7 +287,7 @@ fn a_tenant_is_fenced_if_its_records_conflict_or_show_two_hosts_or_an_older_plac
         hosted.placement.number = hosted.placement.number.next();
     });
     let (_, restored) = merged(&snapshot, vec![vn.clone(), moved]);
-    assert_eq!(fate(&restored, 1), Some((RestoreOutcome::CameBack, vec![])));
+    assert_eq!(fate(&restored, 1), Some((RestoreOutcome::Recovered, vec![])));
     let older = changed(&|statement, hosted| {
         statement.revision = statement.revision.next();
         hosted.placement.number = PlacementNumber(0);
@@ -322,7 +323,7 @@ fn an_agent_gets_a_new_record_only_when_a_recorded_field_changes() {
         let mut now = was.clone();
         edit(&mut now);
         assert_ne!(now, was, "edit {at}");
-        assert_eq!(says_the_same(&was, &now), same, "edit {at}");
+        assert_eq!(has_same_record(&was, &now), same, "edit {at}");
         assert_eq!(
             HostedTenant::of(&world.state, &was) == HostedTenant::of(&world.state, &now),
             same,

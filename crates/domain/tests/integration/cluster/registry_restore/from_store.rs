@@ -7,9 +7,9 @@ use reeve_domain::audit::store::{self as audit_store, UsedStore};
 use reeve_domain::backup::wal_archive::{self, Range};
 use reeve_domain::backup::{Backup, Command, store};
 use reeve_domain::cluster::registry_restore::forecast::{self, Expected, Forecast, Obstacle};
-use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, FoundDeletion, Inventory};
 use reeve_domain::cluster::registry_restore::other_copies::{self, Holdings};
 use reeve_domain::cluster::registry_restore::ownership::{self, Takeover};
+use reeve_domain::cluster::registry_restore::recovery_store::{self, FoundArchive, FoundDeletion, Inventory};
 use reeve_domain::{BackupId, Stamp, State};
 
 use crate::backup::fixture::{HOUR, add_store, tenant};
@@ -30,8 +30,8 @@ fn inventory(url: &str, archives: &[(&str, u64)]) -> Inventory {
 
 fn adopt(world: &TestCluster, inventory: &Inventory, newer: Vec<Backup>) -> (State, Forecast) {
     let mut state = world.state.clone();
-    let store = found_store::identify(&state, inventory).unwrap().clone();
-    let notes = found_store::adopt(&mut state, &store, None, inventory, newer);
+    let store = recovery_store::identify(&state, inventory).unwrap().clone();
+    let notes = recovery_store::adopt(&mut state, &store, None, inventory, newer);
     let forecast = forecast::of(&state, &store, inventory, state.clock, notes);
     (state, forecast)
 }
@@ -110,8 +110,11 @@ fn the_catalog_gains_newer_backups_and_forgets_those_that_the_store_lacks() {
     (newer.at.id, newer.data_time) = (BackupId::from_random(7), Stamp(world.now + HOUR));
     let mut found = inventory("file:///mnt/wal", &[]);
     found.backups.insert(tenant(1), [known.clone(), newer.at.id.clone()].into());
-    assert_eq!(found_store::unlisted_backups(&world.state, &tenant(1), &found), [BackupId::from_random(7)]);
-    assert!(found_store::is_newer(&world.state, &tenant(1), newer.data_time));
+    assert_eq!(
+        recovery_store::unlisted_backups(&world.state, &tenant(1), &found),
+        [BackupId::from_random(7)]
+    );
+    assert!(recovery_store::is_newer(&world.state, &tenant(1), newer.data_time));
 
     found.backups.get_mut(&tenant(1)).unwrap().remove(&known);
     let (state, forecast) = adopt(&world, &found, vec![newer.clone()]);
@@ -207,8 +210,8 @@ fn a_store_is_identified_by_its_contents_before_its_url() {
     let mut world = archiving();
     world.backup(add_store("eu", "eu")).unwrap();
     let at_vns_path = inventory("file:///mnt/wal", &[("eu-1.1.0", 1)]);
-    assert_eq!(found_store::identify(&world.state, &at_vns_path).unwrap().name, name("eu"));
-    let refused = found_store::identify(&world.state, &inventory(MOVED, &[])).unwrap_err();
+    assert_eq!(recovery_store::identify(&world.state, &at_vns_path).unwrap().name, name("eu"));
+    let refused = recovery_store::identify(&world.state, &inventory(MOVED, &[])).unwrap_err();
     assert!(refused.contains("matches none") && refused.contains("file:///mnt/eu"), "{refused}");
 }
 

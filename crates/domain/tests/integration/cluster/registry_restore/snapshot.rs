@@ -120,8 +120,10 @@ fn an_empty_state_and_a_reused_cluster_id_are_refused() {
     world.state = state;
     let founded_again = world.found(&[name("x").as_str()]);
     assert!(founded_again.outcome.is_err());
-    let old = world
-        .say_as(Actor::Principal("spiffe://hospital/node/1".into()), Command::RemoveNode { node: NodeId(1) });
+    let old = world.propose_as(
+        Actor::Principal("spiffe://hospital/node/1".into()),
+        Command::RemoveNode { node: NodeId(1) },
+    );
     assert!(matches!(old.outcome, Err(Refusal::PrincipalRevoked(_))));
 }
 
@@ -163,7 +165,7 @@ fn a_restore_is_refused_and_changes_nothing_if_a_counter_is_too_large_to_bump() 
 fn settings_and_locales_survive_a_snapshot_and_a_restore() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_config("vn-1", &[]);
-    world.say(crate::fixture::config::configure("vn-1", "work_mem=8MB"));
+    world.propose(crate::fixture::config::configure("vn-1", "work_mem=8MB"));
     world.create_with_locale(1, "vi-VN");
     let mut gathering = reeve_domain::machine::state::pieces::StateAssembler::default();
     let read = reeve_domain::machine::state::pieces::of(&world.state).find_map(|piece| {

@@ -56,7 +56,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
         let replication = world.state.replication_of(group);
         assert!(data_loss::consequence(group, &replication, &stopped, &action).is_some());
     }
-    world.say(manage(remove)).outcome.unwrap();
+    world.propose(manage(remove)).outcome.unwrap();
     assert_eq!(decide(&world), Decision::Healthy);
     assert_eq!(to_await(&world, Role::Stopped), [], "vn-2 was removed, so it is no longer awaited");
 }

@@ -39,7 +39,7 @@ fn a_tenant_has_hba_rules_from_the_step_that_adds_them_to_the_step_that_removes_
     assert_eq!(after(&mut world, 2, &[Done; 7]), ["", "[]", "[]", "[]", "[]", "[]", "[]"]);
     let tenant = TenantId::from_random(2);
     for (serial, outcomes, expected) in [(3, &[Failed, Done][..], "[]"), (4, &[Done], "[10.0.0.0/8]")] {
-        world.say(Command::SetAllowlist(SetAllowlist {
+        world.propose(Command::SetAllowlist(SetAllowlist {
             tenant: tenant.clone(),
             operation: world.operation(serial),
             etag: String::new(),
@@ -51,7 +51,7 @@ fn a_tenant_has_hba_rules_from_the_step_that_adds_them_to_the_step_that_removes_
         assert_eq!(after(&mut world, serial, outcomes), vec![expected; outcomes.len()]);
     }
     let etag = String::new();
-    world.say(Command::SuspendTenant { tenant, etag });
+    world.propose(Command::SuspendTenant { tenant, etag });
     assert_eq!(shown(&world), "[10.0.0.0/8] blocked");
     world.delete(5, "cho-ray", "cho-ray");
     assert_eq!(shown(&world), "");
@@ -84,7 +84,7 @@ fn a_suspended_tenant_stays_blocked_while_its_deletion_is_undone() {
 
     let mut world = crate::backup::fixture::cluster();
     let tenant = crate::backup::fixture::tenant(1);
-    world.say(Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() }).outcome.unwrap();
+    world.propose(Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() }).outcome.unwrap();
     let deletion = world.start_delete(1, false).unwrap();
     world.run_until(&deletion, Goal::TakeBackup);
     world.cancel(&deletion).outcome.unwrap();
@@ -92,7 +92,7 @@ fn a_suspended_tenant_stays_blocked_while_its_deletion_is_undone() {
     while let Some(report) = world.step_report(&deletion, Outcome::Done) {
         let own = admission::tenants(&world.state, &name("vn-1")).find(|one| *one.tenant == tenant);
         blocked.extend(own.map(|one| one.blocked));
-        world.say_report(report).outcome.unwrap();
+        world.propose_report(report).outcome.unwrap();
     }
     assert_eq!(blocked, [true]);
 }

@@ -43,7 +43,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     let decision = operation::plan::decide_next(&world.state, &world.state.operations[&id], &liveness, now);
     assert_eq!(decision, Some(OperationDecision::Wait(Reason::NoPrimary(name("vn-1")))));
     assert!(world.timeout(&id).unwrap().record.is_none());
-    assert!(is_fenced(world.say_report(late.clone())));
+    assert!(is_fenced(world.propose_report(late.clone())));
     assert!(is_fenced(world.report(&id, Outcome::Done).unwrap()));
 
     world.promote();
@@ -51,10 +51,10 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     assert!(operation::plan::plan(&world.state, &liveness, now).is_empty(), "the step's timeout restarts");
     let step = &world.state.operations[&id].steps[0];
     assert_eq!((step.attempt, step.tries()), (2, 1));
-    assert!(world.say_report(late).record.is_none());
+    assert!(world.propose_report(late).record.is_none());
     let mut from_old_primary = world.report_of(&id, Outcome::Done).unwrap();
     from_old_primary.agent = name("vn-1");
-    assert!(is_fenced(world.say_report(from_old_primary)));
+    assert!(is_fenced(world.propose_report(from_old_primary)));
     for _ in 0..7 {
         world.report(&id, Outcome::Done).unwrap().outcome.unwrap();
     }
@@ -77,7 +77,7 @@ fn a_step_waits_up_to_40_seconds_for_a_new_primary_to_admit_tenants() {
             }
             let report =
                 operation::Report { code: code.into(), ..world.report_of(&id, Outcome::Retry).unwrap() };
-            world.say_report(report).outcome.unwrap();
+            world.propose_report(report).outcome.unwrap();
         }
         world.now - promoted
     };
@@ -95,7 +95,7 @@ fn a_step_interrupted_by_a_switchover_does_not_count_as_failed() {
     let mut world = TestCluster::hospital().with_standbys();
     world.create(4, "hue", "vn", None);
     let id = world.operation(4);
-    world.say(manage(Action::Switchover { target: name("vn-2") }));
+    world.propose(manage(Action::Switchover { target: name("vn-2") }));
     assert!(ordered(&world).is_empty());
     world.report(&id, Outcome::Done).unwrap().outcome.unwrap();
     assert!(is_fenced(world.report(&id, Outcome::Failed).unwrap()));
@@ -130,7 +130,7 @@ fn watchers_are_notified_when_readable_standbys_change_and_during_a_failover() {
 
     let promoted = first(&world.promote());
     assert_eq!((hosts(&promoted.write), promoted.epoch), ("vn-2.db".into(), Epoch(2)));
-    let fenced = first(&world.say(Command::FenceGroup { group: name("vn-1") }));
+    let fenced = first(&world.propose(Command::FenceGroup { group: name("vn-1") }));
     assert!(fenced.write.is_empty() && fenced.replicas.is_none());
 }
 
@@ -146,12 +146,12 @@ fn only_the_current_primary_reports_readiness_and_opens_or_closes_findings() {
     }];
     assert!(world.find("vn-2", found.clone()).is_none());
     let from_standby = ReportFindings { agent: name("vn-2"), opened: found.clone(), closed: Vec::new() };
-    assert!(is_fenced(world.say(Command::ReportFindings(from_standby))));
+    assert!(is_fenced(world.propose(Command::ReportFindings(from_standby))));
     let full = || vec![(tenant.clone(), ProbeOutcome::Not(Cause::Full, String::new()))];
     assert_eq!(readiness::delta(&world.state, &name("vn-2"), Epoch(1), full()), None);
     let mut readiness = readiness::delta(&world.state, &name("vn-1"), Epoch(1), full()).unwrap();
     readiness.agent = name("vn-2");
-    assert!(is_fenced(world.say(Command::ReportReadiness(readiness))));
+    assert!(is_fenced(world.propose(Command::ReportReadiness(readiness))));
 
     let open = |world: &TestCluster| {
         let open = world.state.findings.values().filter(|finding| finding.is_open());
@@ -174,7 +174,7 @@ fn placement_skips_a_group_that_has_a_standby_in_a_disallowed_region_or_has_no_p
     let in_both = |world: &mut TestCluster, serial, slug| {
         let regions = vec![name("vn"), name("eu")];
         let order = world.order(serial, slug, "vn", None);
-        world.say(Command::CreateTenant(Create { regions, ..order })).outcome
+        world.propose(Command::CreateTenant(Create { regions, ..order })).outcome
     };
     in_both(&mut world, 2, "hue").unwrap();
     world.advance(elect());
@@ -185,7 +185,7 @@ fn placement_skips_a_group_that_has_a_standby_in_a_disallowed_region_or_has_no_p
 fn a_removed_member_loses_its_rights_and_its_tokens() {
     let mut world = TestCluster::hospital().with_standbys();
     let (own, other) = (world.mint_standby("vn-3", "vn"), world.mint_standby("vn-4", "vn"));
-    let removed = world.say(manage(Action::RemoveMember(name("vn-3"))));
+    let removed = world.propose(manage(Action::RemoveMember(name("vn-3"))));
     let principal = "spiffe://hospital/agent/vn-3";
     assert!(removed.events.contains(&Event::Access(principal.into())));
     assert!(world.state.principals[principal].revoked);
@@ -197,7 +197,7 @@ fn a_removed_member_loses_its_rights_and_its_tokens() {
 fn the_audit_record_covers_the_replication_state() {
     let world = TestCluster::hospital().with_standbys();
     let [short, long] = [1_000, 2_000].map(|duration_ms| {
-        let paused = world.clone().say(manage(Action::Pause { duration_ms }));
+        let paused = world.clone().propose(manage(Action::Pause { duration_ms }));
         reeve_domain::audit::decode(&paused.record.unwrap().canonical).unwrap()
     });
     assert_eq!(short.before, long.before);
@@ -209,8 +209,11 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
     let alerts = |world: &TestCluster, agents: &[&str]| {
         let mut liveness = world.liveness_of(agents);
         liveness.agents.get_mut(&name("vn-1")).unwrap().audited = Some(Stamp(world.now));
-        let seen =
-            AlertInputs { liveness: &liveness, stats: &Default::default(), census: &Default::default() };
+        let seen = AlertInputs {
+            liveness: &liveness,
+            stats: &Default::default(),
+            tenant_counts: &Default::default(),
+        };
         let found = evaluate(&world.state, seen, AgeLimits { credential_ms: 0 }, Stamp(world.now));
         let mut kinds: Vec<Kind> = found.wrong.values().map(|alert| alert.kind).collect();
         kinds.retain(|kind| *kind != Kind::BackupStoreMissing);
@@ -224,7 +227,7 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
     updated.report_member("vn-2", |facts| facts.config.as_mut().unwrap().programs_replaced = true);
     assert_eq!(alerts(&updated, &all), [Kind::RestartPending]);
     assert_eq!(alerts(&world, &all[..2]), [Kind::NoSafeStandby, Kind::StandbyDown]);
-    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    world.propose(manage(Action::Pause { duration_ms: 60_000 }));
     world.report_member("vn-2", |facts| facts.postgres_up = false);
     assert_eq!(alerts(&world, &all), [Kind::StandbyDown]);
     world.advance(elect());

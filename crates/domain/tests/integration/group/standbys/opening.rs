@@ -27,7 +27,7 @@ fn serving(world: &TestCluster) -> [bool; 2] {
 }
 
 fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied {
-    world.say_as(Actor::Controller, confirm_admission(agent, revision))
+    world.propose_as(Actor::Controller, confirm_admission(agent, revision))
 }
 
 /// Counts the events that announce to watchers that a tenant is served. Ignores events whose revision is older than
@@ -65,12 +65,12 @@ fn after_a_resume_or_unfence_tenants_are_served_once_the_agent_confirms_that_rev
         assert_eq!(announced(&confirm(&mut world, "vn-1", first)), 1);
         assert_eq!(serving(&world), [true, false]);
 
-        world.say(Command::FenceGroup { group: name("vn-1") });
-        let unfenced = world.say(Command::UnfenceGroup { group: name("vn-1") }).revision;
+        world.propose(Command::FenceGroup { group: name("vn-1") });
+        let unfenced = world.propose(Command::UnfenceGroup { group: name("vn-1") }).revision;
         confirm(&mut world, "vn-1", second);
         assert_eq!(serving(&world), [false, false]);
         confirm(&mut world, "vn-1", unfenced);
-        world.say(Command::UnfenceGroup { group: name("vn-1") });
+        world.propose(Command::UnfenceGroup { group: name("vn-1") });
         assert_eq!(serving(&world), [true, true]);
     }
 }
@@ -80,7 +80,7 @@ fn with_an_older_agent_no_confirmation_is_needed_and_a_short_lease_is_refused() 
     let mut world = world(true);
     world.suspend_and_resume(1);
     assert!(serving(&world) == [true, true] && world.state.openings.is_empty());
-    let refused = world.say(manage(Action::SetLease { length_ms: 1_000 })).outcome;
+    let refused = world.propose(manage(Action::SetLease { length_ms: 1_000 })).outcome;
     assert!(format!("{refused:?}").contains("upgrade it first"), "{refused:?}");
 
     world.announce_current_agents();

@@ -62,11 +62,11 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     world.enrol("vn-9", "vn");
     world.up("vn-9", true);
-    world.say(set_policy("vn-9", vec![zone("vn-9", "c")]));
-    world.say(set_policy("vn-1", ["vn-1", "vn-2", "vn-3"].map(|member| zone(member, "a")).into()));
+    world.propose(set_policy("vn-9", vec![zone("vn-9", "c")]));
+    world.propose(set_policy("vn-1", ["vn-1", "vn-2", "vn-3"].map(|member| zone(member, "a")).into()));
     let shared = |world: &TestCluster| only_zone(&world.state, &world.state.groups[&name("vn-1")]).cloned();
     assert_eq!(shared(&world), Some(name("a")));
-    world.say(set_policy("vn-1", vec![zone("vn-3", "b")]));
+    world.propose(set_policy("vn-1", vec![zone("vn-3", "b")]));
     assert_eq!(shared(&world), None);
 
     for (serial, wanted, expected) in
@@ -74,7 +74,7 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
     {
         let slug = format!("clinic-{serial}");
         let command = Create { zone: wanted.map(name), ..world.order(serial, &slug, "vn", None) };
-        match world.say(Command::CreateTenant(command)).outcome {
+        match world.propose(Command::CreateTenant(command)).outcome {
             Ok(_) => assert_eq!(world.state.find_tenant(&slug).unwrap().placement.group.as_str(), expected),
             Err(refusal) => {
                 assert!(expected.is_empty() && refusal.to_string().contains("in zone b"), "{refusal}")
@@ -82,7 +82,7 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
         }
     }
     let before = world.state.groups.clone();
-    let refused = world.say(set_policy("vn-1", vec![zone("vn-2", "z"), zone("vn-9", "z")]));
+    let refused = world.propose(set_policy("vn-1", vec![zone("vn-2", "z"), zone("vn-9", "z")]));
     assert!(refused.outcome.is_err() && world.state.groups == before);
 }
 
@@ -109,12 +109,12 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
         (window("fri 00:00-01:00"), ""),
         (window("thu 00:00-01:00"), "restart vn-2"),
     ] {
-        world.say(set_policy("vn-1", vec![edit]));
+        world.propose(set_policy("vn-1", vec![edit]));
         assert_eq!(next(&world), expected);
     }
-    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    world.propose(manage(Action::Pause { duration_ms: 60_000 }));
     assert_eq!(next(&world), "");
-    world.say(manage(Action::Resume));
+    world.propose(manage(Action::Resume));
     report(&mut world, "vn-2", |_| {});
     assert_eq!(next(&world), "restart vn-3");
     report(&mut world, "vn-3", |_| {});
@@ -122,10 +122,10 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
         [("vn-2", 60, "switch to vn-2"), ("vn-2", 0, "switch to vn-3"), ("vn-3", 0, "restart vn-1")]
     {
         let member = name(member);
-        world.say(set_policy("vn-1", vec![Edit::Priority { member, priority }]));
+        world.propose(set_policy("vn-1", vec![Edit::Priority { member, priority }]));
         assert_eq!(next(&world), expected);
     }
-    world.say(Command::RestartGroup { group: name("vn-1") });
+    world.propose(Command::RestartGroup { group: name("vn-1") });
     assert_eq!(next(&world), "", "the requested restart applies the update");
 }
 
@@ -179,7 +179,7 @@ fn the_history_and_the_audit_log_name_the_tenants_whose_unlogged_rows_a_stop_has
 
     let unlogged_loss = unlogged::lost_by_stop(&world.state, group, &seen, &transition);
     let command = Advance { group: primary.clone(), planned_at: group.modified, transition, unlogged_loss };
-    let applied = world.say_as(Actor::Controller, Command::AdvanceReplication(command));
+    let applied = world.propose_as(Actor::Controller, Command::AdvanceReplication(command));
     world.promote();
     let record = reeve_domain::audit::decode(&applied.record.unwrap().canonical).unwrap();
     let requester = world.state.replication[&primary].history[0].requester.as_ref().unwrap();
@@ -214,7 +214,7 @@ fn raising_wal_level_to_logical_causes_a_restart_only_in_a_maintenance_window() 
     wait("vn-3", "replica");
     assert_eq!(next(&world), "");
     for (window, expected) in [("fri 00:00-01:00", ""), ("thu 00:00-01:00", "vn-3")] {
-        world.say(set_policy("vn-1", vec![Edit::Window(Window::parse(window).ok())]));
+        world.propose(set_policy("vn-1", vec![Edit::Window(Window::parse(window).ok())]));
         assert_eq!(next(&world), expected);
     }
     report(&mut world, "vn-3", |_| {});
@@ -225,7 +225,7 @@ fn raising_wal_level_to_logical_causes_a_restart_only_in_a_maintenance_window() 
 fn a_primary_that_lowers_a_limit_restarts_first() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     report(&mut world, "vn-1", |status| status.lowers_limits = true);
-    let revision = world.say(Command::RestartGroup { group: name("vn-1") }).revision;
+    let revision = world.propose(Command::RestartGroup { group: name("vn-1") }).revision;
     let next = |world: &TestCluster| {
         next_to_restart(&world.state, &world.state.groups[&name("vn-1")], &healthy()).cloned()
     };
@@ -252,7 +252,7 @@ fn the_history_records_the_requester_of_a_change_of_primary() {
         (set_policy("vn-1", every_edit("vn-2")), vec![update, elect()], Some("PostgreSQL was updated")),
     ] {
         let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
-        world.say(command).outcome.unwrap();
+        world.propose(command).outcome.unwrap();
         for transition in transitions {
             world.advance(transition);
         }

@@ -27,7 +27,7 @@ fn the_primary_restarts_only_after_the_standbys_have_restarted_and_stream_again(
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     let (streams, stalled) = (Some(true), Some(false));
     assert_eq!(next(&world, [streams, streams]), "");
-    let restart_revision = world.say(Command::RestartGroup { group: name("vn-1") }).revision;
+    let restart_revision = world.propose(Command::RestartGroup { group: name("vn-1") }).revision;
     let restarted = |world: &mut TestCluster, member| {
         let status = Status { restart_revision, ..Status::default() };
         world.report_member(member, |facts| facts.config = Some(status));

@@ -45,7 +45,7 @@ fn a_restore_learns_of_a_failover_after_the_snapshot_from_the_agents_records() {
     let mut held = records(&world.state, "vn-1");
     world.advance(elect());
     world.promote();
-    world.say(manage(Action::RemoveMember(name("vn-1"))));
+    world.propose(manage(Action::RemoveMember(name("vn-1"))));
     held.extend(["vn-2", "vn-3"].map(|member| records(&world.state, member)).concat());
 
     for snapshot in [single, replicated] {

@@ -21,7 +21,7 @@ fn upgraded(mut world: TestCluster) -> TestCluster {
     world.advance(Transition::SetReadable([name("vn-2")].into()));
     let known = world.state.nodes.keys().map(|id| (*id, Versions::KNOWN)).collect();
     world
-        .say_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
+        .propose_as(Actor::Controller, Command::RaiseVersion(RaiseVersion { to: RELEASE_0_5, known }))
         .outcome
         .unwrap();
     world
@@ -90,10 +90,10 @@ fn suspects_are_rebuilt_one_at_a_time_when_that_is_safe() {
     alone.reports.remove(&name("vn-3"));
     assert_eq!(step(&world, &alone, "vn-2", 90), Err(Wait::LastOfStrictGroup));
     assert_eq!(step(&world, &alone, "vn-3", 90), Err(Wait::NotStreaming));
-    world.say(manage(Action::SetDurability(Some(Durability::Available))));
-    world.say(manage(Action::Pause { duration_ms: 60_000 }));
+    world.propose(manage(Action::SetDurability(Some(Durability::Available))));
+    world.propose(manage(Action::Pause { duration_ms: 60_000 }));
     assert_eq!(step(&world, &alone, "vn-2", 90), Err(Wait::Paused));
-    world.say(manage(Action::Resume));
+    world.propose(manage(Action::Resume));
     assert_eq!(step(&world, &alone, "vn-2", 90), Ok(Transition::Rebuild(name("vn-2"))));
 
     let ordered = world.advance(Transition::Rebuild(name("vn-2"))).revision;
@@ -111,7 +111,7 @@ fn suspects_are_rebuilt_one_at_a_time_when_that_is_safe() {
     assert_eq!(decide(&world, &seen), Decision::Commit(Transition::ChangeQuorum(quorum(&["vn-2"]))));
     assert_eq!(step(&world, &seen, "vn-3", 90), Ok(Transition::Rebuild(name("vn-3"))));
     // An operator's clone counts too.
-    world.say(manage(Action::Reinit(name("vn-3"))));
+    world.propose(manage(Action::Reinit(name("vn-3"))));
     assert_eq!(step(&world, &seen, "vn-3", 90), Err(Wait::Rebuilding));
 }
 
@@ -144,7 +144,7 @@ fn only_a_forced_failover_promotes_a_suspect() {
     assert_eq!(candidate(&world, &standbys).unwrap(), "vn-3");
     let ahead = [("vn-2", 10), ("vn-3", 9)];
     assert_eq!(candidate(&world, &ahead), Err(Decision::Wait(Blocker::Suspect)));
-    world.say(manage(Action::Failover { target: None, accept_data_loss: true }));
+    world.propose(manage(Action::Failover { target: None, accept_data_loss: true }));
     assert_eq!(candidate(&world, &ahead).unwrap(), "vn-2");
     world.promote();
     assert!(replication(&world).suspects.is_empty());

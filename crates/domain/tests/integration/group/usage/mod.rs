@@ -42,7 +42,7 @@ fn quota(bytes: u64, blocks_growth: bool, size_bytes: Option<u64>) -> Set {
 
 pub fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
     let command = Command::Usage(UsageCommand::SetLimits(Box::new(order)));
-    world.say(command).outcome.map(drop)
+    world.propose(command).outcome.map(drop)
 }
 
 /// Makes every agent announce that it reports usage.
@@ -51,7 +51,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     for member in members {
         let (agent, mut facts) = (member.name, member.facts);
         facts.steps.insert(CAPABILITY.to_owned());
-        world.say(Command::ReportMember(ReportMember { agent, facts }));
+        world.propose(Command::ReportMember(ReportMember { agent, facts }));
     }
 }
 
@@ -82,6 +82,6 @@ pub fn add_to_log(world: &mut TestCluster) {
     order.update.tenant = served.unwrap().id.clone();
     set(world, order).unwrap();
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }

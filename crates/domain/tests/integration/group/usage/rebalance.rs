@@ -177,7 +177,7 @@ fn the_plan_names_the_obstacle_to_a_move() {
         (|fleet| fleet.request.excluded.extend([tenant(1), tenant(2)]), "is left out"),
         (|fleet| fleet.world.state.backup_stores.clear(), "has a backup store"),
         (|fleet| _ = fleet.world.up("vn-2", true), "would not be online: agent vn-2"),
-        (|fleet| _ = fleet.world.say(configure("vn-2", "timezone=Asia/Tokyo")), "would change timezone"),
+        (|fleet| _ = fleet.world.propose(configure("vn-2", "timezone=Asia/Tokyo")), "would change timezone"),
         (
             |fleet| _ = fleet.world.report_member("vn-2", |facts| facts.postgres_version = "18.1".into()),
             "from PostgreSQL 15 to 18",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use reeve_domain::relocation::rebalance::search::{Found, Group, Limits, Tenant, Usage, search};
+use reeve_domain::relocation::rebalance::search::{Group, Limits, SearchResult, Tenant, Usage, search};
 use reeve_domain::values::Name;
 
 use super::GIB;
@@ -51,7 +51,7 @@ fn moves(fleet: &str, change: fn(&mut [Group<'_>])) -> String {
     moves.collect::<Vec<_>>().join(" ")
 }
 
-fn after<'a>(tenants: &[Tenant<'a>], found: &Found) -> Vec<Tenant<'a>> {
+fn after<'a>(tenants: &[Tenant<'a>], found: &SearchResult) -> Vec<Tenant<'a>> {
     let mut moved = tenants.to_vec();
     for step in &found.moves {
         moved[step.tenant].group = step.to;

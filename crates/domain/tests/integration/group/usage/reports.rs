@@ -78,7 +78,7 @@ fn the_forecast_is_based_on_the_last_hour() {
 /// take a new tenant, or an empty string if it can.
 fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
     for report in shortage::plan(&world.state, reports, NOW) {
-        world.say(Command::Usage(UsageCommand::ReportShortage(report))).outcome.unwrap();
+        world.propose(Command::Usage(UsageCommand::ReportShortage(report))).outcome.unwrap();
     }
     assert_eq!(shortage::plan(&world.state, reports, NOW), []);
     let region = name("vn");

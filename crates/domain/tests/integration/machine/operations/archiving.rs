@@ -13,7 +13,7 @@ fn scan(world: &mut TestCluster, serial: u64) {
         operation: OperationId::from_random(serial),
         turn: SchedulingOptions { queue: true, priority: Priority::Normal },
     };
-    world.say(Command::ScanTenant(command)).outcome.unwrap();
+    world.propose(Command::ScanTenant(command)).outcome.unwrap();
 }
 
 /// Reports every step of an operation as done. Returns the result of applying the last report.

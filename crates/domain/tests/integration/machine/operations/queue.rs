@@ -42,7 +42,7 @@ fn finish(world: &mut TestCluster, serial: u64) {
 
 fn scan(world: &mut TestCluster, serial: u64, tenant: u64, scheduling: SchedulingOptions) -> Applied {
     world.now += 1;
-    world.say(Command::ScanTenant(Scan {
+    world.propose(Command::ScanTenant(Scan {
         tenant: TenantId::from_random(tenant),
         operation: OperationId::from_random(serial),
         turn: scheduling,
@@ -195,7 +195,7 @@ fn rotate(
         sealed: fixture::sealed("next"),
     };
     world.now += 1;
-    world.say(Command::RotateCredential(Rotate {
+    world.propose(Command::RotateCredential(Rotate {
         operation: OperationId::from_random(serial),
         etag: String::new(),
         next,
@@ -217,7 +217,7 @@ fn a_rotation_that_waits_for_clients_does_not_count_towards_the_limit() {
     let read =
         CredentialRead { tenant: TenantId::from_random(1), slot: Slot::A, version: 1, instance: "p1".into() };
     let service = Actor::Principal("spiffe://hospital/svc/ehr".into());
-    world.say_as(service, Command::ReadCredential(read)).outcome.unwrap();
+    world.propose_as(service, Command::ReadCredential(read)).outcome.unwrap();
     rotate(&mut world, 11, 1, false, SchedulingOptions::default()).outcome.unwrap();
     scan(&mut world, 12, 2, SchedulingOptions::default());
     assert_eq!(status(&world, 12), Status::Queued);
@@ -286,7 +286,7 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Queued, "active"));
     // The tenant can still be suspended while its deletion is queued.
     let suspend = Command::SuspendTenant { tenant: TenantId::from_random(2), etag: String::new() };
-    world.say(suspend).outcome.unwrap();
+    world.propose(suspend).outcome.unwrap();
     world.cancel(&world.operation(12)).outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Undone, "suspended"));
 
@@ -302,7 +302,7 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
         skip_backup: false,
         skip_drill: false,
     };
-    world.say(Command::DeleteTenant(order(13))).outcome.unwrap();
+    world.propose(Command::DeleteTenant(order(13))).outcome.unwrap();
     world.cancel(&world.operation(13)).outcome.unwrap();
     let held = &world.state.tenants[&tenant];
     assert_eq!((life(&world, 1), held.operation.clone()), ("active", Some(world.operation(11))));
@@ -333,7 +333,7 @@ fn operations_with_the_same_timestamp_start_in_log_order() {
             operation: OperationId::from_random(serial),
             turn: QUEUE,
         };
-        world.say(Command::ScanTenant(command)).outcome.unwrap();
+        world.propose(Command::ScanTenant(command)).outcome.unwrap();
     }
     for (done, next) in [(50, 42), (42, 41), (41, 43)] {
         finish(&mut world, done);
@@ -447,7 +447,7 @@ fn operations_on_silent_agents_do_not_count_towards_the_regions_limit() {
     let both = [13, 14].map(|n| StartOperation { operation: world.operation(n) });
     assert_eq!(due, both);
     for begin in due {
-        let applied = world.say_as(Actor::Controller, Command::BeginOperation(begin.clone()));
+        let applied = world.propose_as(Actor::Controller, Command::BeginOperation(begin.clone()));
         applied.outcome.unwrap();
         if begin.operation == world.operation(13) {
             assert_eq!(queued(&world), (Status::Running, Status::Queued), "only the named operation starts");
@@ -455,7 +455,7 @@ fn operations_on_silent_agents_do_not_count_towards_the_regions_limit() {
     }
     assert_eq!(queued(&world), (Status::Running, Status::Running));
     let again = StartOperation { operation: world.operation(13) };
-    let applied = world.say_as(Actor::Controller, Command::BeginOperation(again));
+    let applied = world.propose_as(Actor::Controller, Command::BeginOperation(again));
     assert!(applied.outcome.is_ok() && applied.record.is_none(), "a repeat changes nothing");
 }
 
@@ -480,7 +480,7 @@ fn the_controller_does_not_exceed_a_regions_limit() {
     let liveness = world.liveness_of(&["vn-2"]);
     assert_eq!(plan_queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
     let early = StartOperation { operation: world.operation(99) };
-    assert!(world.say_as(Actor::Controller, Command::BeginOperation(early)).record.is_none());
+    assert!(world.propose_as(Actor::Controller, Command::BeginOperation(early)).record.is_none());
 }
 
 #[test]
@@ -492,7 +492,7 @@ fn even_the_controller_cannot_exceed_a_servers_limit() {
     scan(&mut world, 11, 1, SchedulingOptions::default());
     scan(&mut world, 12, 2, SchedulingOptions::default());
     let begin = StartOperation { operation: world.operation(12) };
-    let applied = world.say_as(Actor::Controller, Command::BeginOperation(begin));
+    let applied = world.propose_as(Actor::Controller, Command::BeginOperation(begin));
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))));
     assert_eq!(status(&world, 12), Status::Queued);
 }
@@ -511,7 +511,7 @@ fn limits_are_validated_and_raising_them_starts_queued_operations() {
     scan(&mut world, 12, 2, SchedulingOptions::default());
     let stale =
         SetLimits { limits: Limits { per_server: 3, per_region: 9 }, instead_of: Some(Limits::default()) };
-    let refused = world.say(Command::SetOperationLimits(stale)).outcome;
+    let refused = world.propose(Command::SetOperationLimits(stale)).outcome;
     assert_eq!(
         refused.unwrap_err().to_string(),
         "it changed since you read it (etag is 1 per server, 64 per region now); read it again"

@@ -50,7 +50,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
         QueueAction::Scan { tenant: nth, queue, priority } => {
             let Some(tenant) = tenant(*nth) else { return };
             let priority = [Priority::Urgent, Priority::Normal, Priority::Background][*priority as usize];
-            world.say(Command::ScanTenant(Scan {
+            world.propose(Command::ScanTenant(Scan {
                 tenant,
                 operation: OperationId::from_random(serial),
                 turn: SchedulingOptions { queue: *queue, priority },
@@ -59,7 +59,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
         QueueAction::Delete { tenant: nth, queue } => {
             let Some(tenant) = tenant(*nth) else { return };
             let confirm = world.state.tenants[&tenant].slug.to_string();
-            world.say(Command::DeleteTenant(reeve_domain::tenant::Delete {
+            world.propose(Command::DeleteTenant(reeve_domain::tenant::Delete {
                 tenant,
                 operation: OperationId::from_random(serial),
                 drop_slots: false,

@@ -68,7 +68,7 @@ fn only_a_current_agent_in_a_current_cluster_checks_a_tenant_later() {
     assert!(protected_groups(&world).is_empty());
     let mut facts = world.state.groups[&name("vn-1")].members[0].facts.clone();
     facts.steps.insert(CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent: name("vn-1"), facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent: name("vn-1"), facts })).outcome.unwrap();
     assert_eq!(Vec::from_iter(protected_groups(&world)), ["vn-1"]);
     world.state.cluster.version = RELEASE_0_4;
     assert!(protected_groups(&world).is_empty());
@@ -85,7 +85,7 @@ fn a_refused_drop_pauses_a_rollout_whatever_its_budget_until_the_loss_is_accepte
 
     let operation = world.state.holder(&started[0]).unwrap().id.clone();
     let refused = Report { code: DATA_LOSS.into(), ..world.report_of(&operation, Outcome::Failed).unwrap() };
-    world.say_report(refused).outcome.unwrap();
+    world.propose_report(refused).outcome.unwrap();
     let unchanged = Changed {
         version: 6,
         checksum: "c0ffee".into(),
@@ -98,7 +98,7 @@ fn a_refused_drop_pauses_a_rollout_whatever_its_budget_until_the_loss_is_accepte
     assert!(latest(&world).detail.contains("would drop"), "{}", latest(&world).detail);
 
     assert_eq!(planned(&world, &managing(RESUME)), Some((5, vec![7])));
-    world.say(accepting(managing(RESUME))).outcome.unwrap();
+    world.propose(accepting(managing(RESUME))).outcome.unwrap();
     assert_eq!(planned(&world, &managing(RESUME)), None);
     let started = round(&mut world);
     assert!(!is_protected(&world, &started[0]));
@@ -107,7 +107,7 @@ fn a_refused_drop_pauses_a_rollout_whatever_its_budget_until_the_loss_is_accepte
 #[test]
 fn an_acceptance_covers_neither_an_older_tenant_nor_a_changed_file() {
     let mut world = cluster();
-    world.say(accepting(starting())).outcome.unwrap();
+    world.propose(accepting(starting())).outcome.unwrap();
     let mut restored = (*world.state.tenants[&tenant(1)]).clone();
     assert!(latest(&world).accepts_data_loss(&restored));
     restored.schema.applied = 5;
@@ -124,7 +124,7 @@ fn an_acceptance_covers_neither_an_older_tenant_nor_a_changed_file() {
 #[test]
 fn a_rollback_needs_an_acceptance_of_its_own() {
     let mut world = cluster();
-    world.say(accepting(starting())).outcome.unwrap();
+    world.propose(accepting(starting())).outcome.unwrap();
     run_to_end(&mut world);
     assert_eq!(planned(&world, &managing(Action::Rollback)), None, "it is refused without a down script");
     let mut push = push_of(VERSIONS);
@@ -137,7 +137,7 @@ fn a_rollback_needs_an_acceptance_of_its_own() {
         plan.is_down && text.contains("undo g in 6 tenants (clinic-1, ") && text.ends_with("table visit"),
         "{text}"
     );
-    world.say(accepting(managing(Action::Rollback))).outcome.unwrap();
+    world.propose(accepting(managing(Action::Rollback))).outcome.unwrap();
     let started = round(&mut world);
     assert!(!is_protected(&world, &started[0]));
 }
@@ -146,7 +146,7 @@ fn a_rollback_needs_an_acceptance_of_its_own() {
 fn agents_stop_no_migration_until_a_command_can_accept_a_loss() {
     let mut world = cluster();
     world.state.cluster.version = RELEASE_0_4;
-    assert!(world.say(accepting(starting())).outcome.is_err());
+    assert!(world.propose(accepting(starting())).outcome.is_err());
     start(&mut world, one_wave()).outcome.unwrap();
     let started = round(&mut world);
     assert!(!is_protected(&world, &started[0]));

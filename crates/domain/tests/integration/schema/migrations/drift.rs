@@ -12,11 +12,11 @@ use crate::fixture::TestCluster;
 
 pub(super) fn start_check(world: &mut TestCluster, number: u64) -> OperationId {
     let request = MigrationCommand::RequestDriftChecks(Request::Tenant(tenant(number)));
-    world.say(Command::Migration(request)).outcome.unwrap();
+    world.propose(Command::Migration(request)).outcome.unwrap();
     let operation = new_operation(world);
     let start =
         MigrationCommand::StartDriftCheck(Start { tenant: tenant(number), operation: operation.clone() });
-    world.say_as(Actor::Controller, Command::Migration(start)).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::Migration(start)).outcome.unwrap();
     operation
 }
 
@@ -38,7 +38,7 @@ fn daily_checks_run_two_at_a_time_per_group_and_only_on_agents_that_support_them
     let due = overdue_drift_checks(&world.state, now);
     assert_eq!(due, [1, 2, 3].map(tenant));
     let request = MigrationCommand::RequestDriftChecks(Request::Scheduled(due));
-    world.say_as(Actor::Controller, Command::Migration(request)).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::Migration(request)).outcome.unwrap();
     assert!(overdue_drift_checks(&world.state, now).is_empty());
 
     let next = |world: &TestCluster| drift_checks(&world.state, &world.liveness_of(&AGENTS), now);

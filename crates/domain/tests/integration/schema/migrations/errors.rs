@@ -39,7 +39,7 @@ fn judge(world: &TestCluster, errors: &TenantErrors, after_ms: u64) -> Option<Mo
     let now = Stamp(rollout.wave_opens.0 - SOAK_MS + after_ms);
     let watched = rollout.watched_before_wave(&world.state);
     assert_eq!((watched.len(), rollout.watched_canaries(&world.state).len()), (1, 1));
-    rollout.judge_errors(&[watched[0].compare(errors, now)], now)
+    rollout.decide_on_errors(&[watched[0].compare(errors, now)], now)
 }
 
 #[test]

@@ -30,8 +30,8 @@ pub fn order(serial: u64, version: &str) -> Exec {
 }
 
 fn exec(world: &mut TestCluster, order: Exec) -> Applied {
-    world.say(upload(&order.start.version));
-    world.say(Command::Migration(MigrationCommand::ExecRollout(Box::new(order))))
+    world.propose(upload(&order.start.version));
+    world.propose(Command::Migration(MigrationCommand::ExecRollout(Box::new(order))))
 }
 
 fn empty() -> TestCluster {
@@ -62,7 +62,7 @@ fn refusal(applied: Applied) -> String {
 /// Reports the open step as failed, and then finishes the operation's rollback.
 fn fail_with(world: &mut TestCluster, operation: &OperationId, code: &str) {
     let report = Report { code: code.into(), ..world.report_of(operation, Outcome::Failed).unwrap() };
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     while world.report(operation, Outcome::Done).is_some() {}
 }
 
@@ -74,7 +74,7 @@ fn holder(world: &TestCluster, tenant: &TenantId) -> OperationId {
 fn a_template_tenant_is_never_active_and_is_removed_whichever_step_fails() {
     for failing in 0..=9 {
         let mut world = empty();
-        world.say(Command::Migration(build(&world, 50, "r1"))).outcome.unwrap();
+        world.propose(Command::Migration(build(&world, 50, "r1"))).outcome.unwrap();
         let id = world.operation(50);
         for _ in 0..failing {
             assert!(!world.state.tenants[&tenant(50)].has_database());
@@ -95,11 +95,13 @@ fn a_template_tenant_is_never_active_and_is_removed_whichever_step_fails() {
 #[test]
 fn a_template_is_built_on_a_group_that_hosts_the_channels_tenants_and_supports_run_command() {
     let mut world = with_tenants();
-    assert!(refusal(world.say(Command::Migration(build(&world, 50, "r6")))).contains("name a new version"));
-    world.say(Command::Migration(build(&world, 50, "r7"))).outcome.unwrap();
+    assert!(
+        refusal(world.propose(Command::Migration(build(&world, 50, "r6")))).contains("name a new version")
+    );
+    world.propose(Command::Migration(build(&world, 50, "r7"))).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(50)].placement.group, name("vn-1"));
     announce(&mut world, "vn-1", &["change_schema"]);
-    assert!(refusal(world.say(Command::Migration(build(&world, 51, "r7")))).contains("run_command"));
+    assert!(refusal(world.propose(Command::Migration(build(&world, 51, "r7")))).contains("run_command"));
     assert!(refusal(exec(&mut world, order(7, "r7"))).contains("run_command"));
     assert_eq!(world.state.schemas[&name("ehr")].versions.len(), 6);
 }
@@ -121,7 +123,7 @@ fn a_rollout_obeys_its_job_limit_and_pauses_if_no_runner_executes_the_command() 
     assert!(paused.status == Status::Halted && paused.failures.is_empty(), "{paused:?}");
     assert!(refusal(exec(&mut world, order(8, "r8"))).contains("one rollout at a time"));
     assert!(
-        refusal(world.say(Command::Migration(build(&world, 50, "r8")))).contains("one rollout at a time")
+        refusal(world.propose(Command::Migration(build(&world, 50, "r8")))).contains("one rollout at a time")
     );
 
     exec(&mut world, two_jobs(9)).outcome.unwrap();
@@ -169,7 +171,7 @@ fn an_aborted_version_is_not_used_for_new_tenants_or_for_the_next_template() {
         assert_eq!(for_new_tenants(&world), 6);
         assert!(refusal(exec(&mut world, order(8, "r7"))).contains("was aborted"));
 
-        world.say(Command::Migration(build(&world, 50, "r8"))).outcome.unwrap();
+        world.propose(Command::Migration(build(&world, 50, "r8"))).outcome.unwrap();
         assert_eq!(for_onboarding(&world.state, &world.state.tenants[&tenant(50)]), 6);
         while world.report(&world.operation(50), Outcome::Done).is_some() {}
         exec(&mut world, order(8, "r8")).outcome.unwrap();
@@ -221,7 +223,7 @@ fn a_channel_cannot_mix_migration_commands_and_sql_files() {
         accept_data_loss: false,
     };
     let advice = "reeve rollout exec ehr --name r6";
-    assert!(refusal(world.say(Command::Migration(MigrationCommand::Migrate(migrate)))).contains(advice));
+    assert!(refusal(world.propose(Command::Migration(MigrationCommand::Migrate(migrate)))).contains(advice));
     assert!(refusal(start(&mut world, one_wave())).contains(advice));
     assert!(world.push("a", push_of("a")).unwrap_err().to_string().contains(advice));
     assert!(refusal(exec(&mut world, order(7, "r2"))).contains("an earlier version"));

@@ -42,7 +42,7 @@ pub fn onboard(world: &mut TestCluster, number: u64, region: &str) {
     let mut command = world.order(number, &format!("clinic-{number}"), region, None);
     let tier = if number % 2 == 1 { "free" } else { "paid" };
     command.labels.insert("tier".into(), tier.into());
-    world.say(Command::CreateTenant(command)).outcome.unwrap();
+    world.propose(Command::CreateTenant(command)).outcome.unwrap();
     while world.report(&world.operation(number), Outcome::Done).is_some() {}
 }
 
@@ -50,7 +50,7 @@ pub fn announce(world: &mut TestCluster, agent: &str, steps: &[&str]) {
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps = steps.iter().map(|step| (*step).to_owned()).collect();
-    world.say(Command::ReportMember(ReportMember { agent, facts }));
+    world.propose(Command::ReportMember(ReportMember { agent, facts }));
 }
 
 pub fn tenant(number: u64) -> TenantId {
@@ -77,12 +77,12 @@ pub fn one_wave() -> Start {
 }
 
 pub fn start(world: &mut TestCluster, command: Start) -> Applied {
-    world.say(Command::Migration(MigrationCommand::StartRollout(Box::new(command))))
+    world.propose(Command::Migration(MigrationCommand::StartRollout(Box::new(command))))
 }
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(MigrationCommand::ManageRollout(Manage {
+    world.propose(Command::Migration(MigrationCommand::ManageRollout(Manage {
         rollout,
         action,
         accept_data_loss: false,
@@ -101,7 +101,7 @@ pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
 pub fn advance(world: &mut TestCluster, next: Move) {
     let rollout = latest(world).id.clone();
     let command = MigrationCommand::AdvanceRollout(Advance { rollout, next });
-    world.say_as(Actor::Controller, Command::Migration(command)).outcome.unwrap();
+    world.propose_as(Actor::Controller, Command::Migration(command)).outcome.unwrap();
 }
 
 pub fn new_operation(world: &TestCluster) -> OperationId {
@@ -136,7 +136,7 @@ pub fn run_to_end(world: &mut TestCluster) {
 
 pub fn report(world: &mut TestCluster, operation: &OperationId, result: StepResult) {
     let report = Report { result: Some(result), ..world.report_of(operation, Outcome::Done).unwrap() };
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
 }
 
 fn at_version(version: u32, is_complete: bool) -> StepResult {
@@ -159,7 +159,7 @@ pub fn succeed(world: &mut TestCluster, tenant: &TenantId) {
 pub fn migrate_alone(world: &mut TestCluster, number: u64, version: u32) {
     let request = migrate_request(world, number, version);
     let operation = request.operation.clone();
-    world.say(Command::Migration(MigrationCommand::Migrate(request))).outcome.unwrap();
+    world.propose(Command::Migration(MigrationCommand::Migrate(request))).outcome.unwrap();
     report(world, &operation, at_version(version, true));
 }
 
@@ -189,7 +189,7 @@ pub fn is_alerting(world: &TestCluster, kind: alert::Kind) -> bool {
     let inputs = AlertInputs {
         liveness: &world.liveness_of(&AGENTS),
         stats: &Default::default(),
-        census: &TenantCounts::of(&world.state),
+        tenant_counts: &TenantCounts::of(&world.state),
     };
     let evaluation = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now));
     evaluation.wrong.values().any(|alert| alert.kind == kind)

@@ -75,7 +75,7 @@ fn change(world: &mut TestCluster, number: u64, to: &str) -> Result<(), Refusal>
         operation: new_operation(world),
         channel: name(to),
     });
-    world.say(Command::Migration(command)).outcome.map(drop)
+    world.propose(Command::Migration(command)).outcome.map(drop)
 }
 
 fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
@@ -88,7 +88,7 @@ fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
         turn: SchedulingOptions::default(),
         accept_data_loss: false,
     });
-    world.say(Command::Migration(command)).outcome.map(drop)
+    world.propose(Command::Migration(command)).outcome.map(drop)
 }
 
 /// Reports that tenant 1 has reached this version.
@@ -194,7 +194,7 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     reach(&mut world, 6, true);
 
     let pin = migrate::Pin { tenant: tenant(2), version: String::new(), unpin: false };
-    world.say(Command::Migration(MigrationCommand::Pin(pin))).outcome.unwrap();
+    world.propose(Command::Migration(MigrationCommand::Pin(pin))).outcome.unwrap();
     assert_refused(change(&mut world, 2, "other"), "reeve tenant unpin");
     start(&mut world, one_wave()).outcome.unwrap();
     assert_refused(change(&mut world, 1, "ehr"), "has an open rollout");
@@ -222,7 +222,7 @@ fn versions_applied_after_a_missing_version_are_kept_and_never_rolled_back() {
         accept_data_loss: false,
         reason: String::new(),
     };
-    world.say(Command::Migration(MigrationCommand::ManageRollout(abort))).outcome.unwrap();
+    world.propose(Command::Migration(MigrationCommand::ManageRollout(abort))).outcome.unwrap();
 
     migrate(&mut world, "5").unwrap();
     reach(&mut world, 7, false);

@@ -27,7 +27,7 @@ fn request(
     version: &str,
 ) -> Result<Migrate, Refusal> {
     let command = migrate::Request { repair, version: version.into(), ..migrate_request(world, number, 0) };
-    world.say(Command::Migration(MigrationCommand::Migrate(command))).outcome?;
+    world.propose(Command::Migration(MigrationCommand::Migrate(command))).outcome?;
     Ok(task(world, number))
 }
 

@@ -90,7 +90,7 @@ fn a_trial_prefers_the_channels_groups_then_own_groups_then_more_extensions() {
         let mut create = world.order(number, &slug, "vn", None);
         (create.regions, create.channel) = (Vec::new(), name(&slug));
         let order = TryPush { create, push: push_of(VERSIONS), without_baseline: false };
-        world.say(Command::Migration(MigrationCommand::TryPush(Box::new(order)))).outcome.unwrap();
+        world.propose(Command::Migration(MigrationCommand::TryPush(Box::new(order)))).outcome.unwrap();
         world.state.tenants[&tenant(number)].placement.group.to_string()
     };
     let mut world = TestCluster::with_regions(&["eu", "vn"]);
@@ -104,7 +104,7 @@ fn a_trial_prefers_the_channels_groups_then_own_groups_then_more_extensions() {
     let mut facts = world.state.groups[&name("vn-1")].members[0].facts.clone();
     let extensions = [("pg_partman".to_owned(), "5.1".to_owned())].into();
     facts.software = Some(Software { extensions, ..Software::default() });
-    world.say(Command::ReportMember(ReportMember { agent: name("vn-1"), facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent: name("vn-1"), facts })).outcome.unwrap();
     assert_eq!(try_push(&mut world, 51), "vn-1");
 
     // The tenant goes to eu-0, because eu-1 holds the first trial.

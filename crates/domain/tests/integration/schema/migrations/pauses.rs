@@ -23,7 +23,7 @@ fn a_pause_names_the_failed_tenant_and_keeps_its_cause() {
         reason: "until Monday".into(),
         accept_data_loss: false,
     };
-    world.say(Command::Migration(MigrationCommand::ManageRollout(pause))).outcome.unwrap();
+    world.propose(Command::Migration(MigrationCommand::ManageRollout(pause))).outcome.unwrap();
     manage(&mut world, Action::Pause).outcome.unwrap();
     let why = latest(&world).why(&world.state);
     assert!(why.ends_with(": until Monday; before that, the canary failed"), "{why}");

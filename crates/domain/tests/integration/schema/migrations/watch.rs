@@ -38,7 +38,7 @@ fn judge(world: &TestCluster, errors: TenantErrors) -> String {
     let (rollout, errors) = (latest(world), TenantErrors { counted_from: Some(Stamp(0)), ..errors });
     let now = rollout.wave_opens;
     let compared = rollout.watched_before_wave(&world.state)[0].compare(&errors, now);
-    match rollout.judge_errors(&[compared], now) {
+    match rollout.decide_on_errors(&[compared], now) {
         Some(Move::ErrorsChecked { problem, .. }) => problem.unwrap_or_else(|| "goes on".to_owned()),
         _ => "waits".to_owned(),
     }
@@ -110,7 +110,7 @@ fn a_canary_is_watched_even_if_no_wave_follows() {
 #[test]
 fn a_long_soak_time_is_watched_only_at_its_start() {
     let world = after_first_wave(cluster(), Start { soak_ms: 24 * 3_600_000, ..with_traffic(&[5]) });
-    let checked = latest(&world).judge_errors(&[], Stamp(world.now + 2 * WATCH_MS));
+    let checked = latest(&world).decide_on_errors(&[], Stamp(world.now + 2 * WATCH_MS));
     assert_eq!(checked, Some(Move::ErrorsChecked { wave: 1, problem: None }));
 }
 

@@ -77,7 +77,7 @@ fn the_group_and_the_channel_must_fit() {
         (|world, _| drop(world.report_external("rds-1", |_| {})), "upgrade agent rds-1"),
         (|world, _| world.add_external("rds-2", "rds", "vn"), "upgrade agent rds-2"),
         (
-            |world, _| drop(world.say(Command::CordonGroup { group: name("rds"), cordoned: true })),
+            |world, _| drop(world.propose(Command::CordonGroup { group: name("rds"), cordoned: true })),
             "reeve group uncordon rds",
         ),
         (|world, _| world.state.groups[&name("rds")].capacity = 0, "is full"),
@@ -120,7 +120,7 @@ fn a_failed_adoption_never_closes_the_database_and_can_be_repeated() {
         while let Some(report) = world.step_report(&operation, Outcome::Done) {
             assert!(is_admitted(&world.state), "{goal:?}");
             assert!(!adoption::may_drop(&world.state.adoptions[&tenant(1)], world.op(&operation)));
-            world.say_report(report).outcome.unwrap();
+            world.propose_report(report).outcome.unwrap();
         }
         assert_eq!(world.op(&operation).status, Status::Undone);
         assert!(world.state.claims.is_empty() && world.state.adoptions.is_empty());
@@ -173,7 +173,7 @@ fn a_release_goes_only_forward_and_never_closes_or_drops_the_database() {
     assert!(!adoption::may_drop(&world.state.adoptions[&tenant(1)], world.op(&operation)));
 
     let retry = Retry { operation: operation.clone(), reason: String::new() };
-    world.say(Command::RetryOperation(retry)).outcome.unwrap();
+    world.propose(Command::RetryOperation(retry)).outcome.unwrap();
     assert!(is_admitted(&world.state));
     assert_eq!(world.finish(&operation), Status::Done);
     assert!(world.state.tenants.is_empty() && world.state.adoptions.is_empty());
@@ -193,7 +193,7 @@ fn a_release_is_refused_with_its_remedy() {
     let cases: [Case; 5] = [
         (|world| drop(suspend(world).unwrap()), "reeve tenant resume shop-1"),
         (|world| world.hold(1, true), "legal hold"),
-        (|world| drop(world.say(Command::FenceGroup { group: name("rds") })), "reeve group unfence rds"),
+        (|world| drop(world.propose(Command::FenceGroup { group: name("rds") })), "reeve group unfence rds"),
         (
             |world| {
                 world.back_up(1);
@@ -210,8 +210,8 @@ fn a_release_is_refused_with_its_remedy() {
                     facts.steps.insert(reeve_domain::stream::cdc::CAPABILITY.to_owned());
                     external::server(facts).capabilities.insert("replication".to_owned());
                 });
-                world.say(cdc::allow_loopback(true)).outcome.unwrap();
-                world.say(cdc::create(cdc::own(1))).outcome.unwrap();
+                world.propose(cdc::allow_loopback(true)).outcome.unwrap();
+                world.propose(cdc::create(cdc::own(1))).outcome.unwrap();
             },
             "reeve cdc rm",
         ),

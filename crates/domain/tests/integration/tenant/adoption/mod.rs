@@ -57,7 +57,7 @@ fn request(number: u64, database: &str) -> adoption::adopt::Start {
 }
 
 fn send(world: &mut TestCluster, command: AdoptionCommand) -> Result<OperationId, Refusal> {
-    match world.say(Command::Adoption(command)).outcome? {
+    match world.propose(Command::Adoption(command)).outcome? {
         Answer::Operation { operation, .. } => Ok(operation),
         other => panic!("the answer is {other:?}"),
     }
@@ -105,11 +105,11 @@ fn release(world: &mut TestCluster) {
 }
 
 fn suspend(world: &mut TestCluster) -> Result<Answer, Refusal> {
-    world.say(Command::SuspendTenant { tenant: tenant(1), etag: String::new() }).outcome
+    world.propose(Command::SuspendTenant { tenant: tenant(1), etag: String::new() }).outcome
 }
 
 fn resume(world: &mut TestCluster) -> Result<Answer, Refusal> {
-    world.say(Command::ResumeTenant { tenant: tenant(1), etag: String::new() }).outcome
+    world.propose(Command::ResumeTenant { tenant: tenant(1), etag: String::new() }).outcome
 }
 
 fn first(state: &State) -> &Tenant {
@@ -126,7 +126,7 @@ fn take_over(world: &mut TestCluster, operation: &OperationId, taken: TakenOver)
     world.run_until(operation, Goal::TakeOverDatabase);
     let report = world.step_report(operation, Outcome::Done).unwrap();
     world
-        .say_report(Report { result: Some(StepResult::DatabaseTakenOver(taken)), ..report })
+        .propose_report(Report { result: Some(StepResult::DatabaseTakenOver(taken)), ..report })
         .outcome
         .unwrap();
 }
@@ -155,8 +155,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn add_to_log(world: &mut TestCluster) {
     let serial = world.serial;
-    world.say(external::mint(serial, "legacy-1", "legacy", "vn", true));
-    world.say_as(Actor::Joiner, external::redeem(serial, true));
+    world.propose(external::mint(serial, "legacy-1", "legacy", "vn", true));
+    world.propose_as(Actor::Joiner, external::redeem(serial, true));
     world.report_external("legacy-1", capable);
     // The log has rotated the keys, so the secrets must be encrypted with the current key.
     let secret = world.state.cluster.audit_key.clone().unwrap();

@@ -34,7 +34,7 @@ fn start_move(world: &mut TestCluster) -> Result<OperationId, Refusal> {
 }
 
 fn fence(world: &mut TestCluster) {
-    world.say(Command::FenceGroup { group: name("rds") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("rds") }).outcome.unwrap();
 }
 
 /// Erases a tenant, and returns the receipt's entry for the adopted database.

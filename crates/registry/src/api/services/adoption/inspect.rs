@@ -52,7 +52,7 @@ pub(in crate::api::services) async fn list_databases(
         }
     }
     databases
-        .retain(|database| TenantId::parse(&database.tenant_id).ok().is_none_or(|id| grant.sees_id(&id)));
+        .retain(|database| TenantId::parse(&database.tenant_id).ok().is_none_or(|id| grant.can_see_id(&id)));
     databases.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(v1::ListServerDatabasesResponse { databases })
 }
@@ -210,7 +210,8 @@ fn unsealed_by_group<'a>(
         _ => vec![lookup::tenant(state, &grant, "tenant", named)?],
     };
     let mut by_group: BTreeMap<&Name, BTreeSet<&str>> = BTreeMap::new();
-    for tenant in tenants.into_iter().filter(|tenant| state.is_unsealed(tenant) && grant.sees(state, tenant))
+    for tenant in
+        tenants.into_iter().filter(|tenant| state.is_unsealed(tenant) && grant.can_see(state, tenant))
     {
         by_group.entry(&tenant.placement.group).or_default().insert(tenant.id.as_str());
     }

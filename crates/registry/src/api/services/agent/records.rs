@@ -135,7 +135,7 @@ impl DeliveredRecords {
             DiffItem::Update { old, new } if is_elsewhere(old.1) && is_elsewhere(new.1) => None,
             // The record is unchanged since the last scan, so it was already delivered.
             DiffItem::Update { old, new }
-                if agent_record::says_the_same(old.1, new.1)
+                if agent_record::has_same_record(old.1, new.1)
                     && seen.adoptions.get(new.0) == state.adoptions.get(new.0)
                     && Registered::of(seen, new.0) == Registered::of(state, new.0) =>
             {

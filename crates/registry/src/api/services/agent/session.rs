@@ -324,7 +324,7 @@ impl Session {
         let is_due = |m: &Member| m.name == self.agent && updates::is_due_for_streams(&state, group, m);
         let is_update_due = !is_requested
             && (status.programs_replaced || group.members.iter().any(is_due))
-            && updates::hindrance(&state, group, controllers::now(&state)).is_none();
+            && updates::restart_obstacle(&state, group, controllers::now(&state)).is_none();
         let must_wait = (is_requested || is_update_due)
             && group.members.len() > 1
             && !self.ctx.node.replication.may_restart(&self.agent).await;

@@ -28,7 +28,7 @@ pub(super) async fn list(
     }
     let chosen = state.wal_archives.iter().filter(|(name, _)| group.as_ref().is_none_or(|one| one == *name));
     let archives = chosen.flat_map(|(_, archives)| archives.iter().rev());
-    let archives = archives.map(|one| convert::archive(state, one, &|id| grant.sees_id(id))).collect();
+    let archives = archives.map(|one| convert::archive(state, one, &|id| grant.can_see_id(id))).collect();
     Ok(v1::ListBaseBackupsResponse { archives, freshness: Some(reading.freshness) })
 }
 
@@ -47,6 +47,6 @@ pub(super) async fn request(
     let state = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?.state;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let newest = wal_archive::of(&state, &group).last();
-    let archive = newest.map(|archive| convert::archive(&state, archive, &|id| grant.sees_id(id)));
+    let archive = newest.map(|archive| convert::archive(&state, archive, &|id| grant.can_see_id(id)));
     Ok(archive)
 }

@@ -145,7 +145,7 @@ impl BackupService for BackupHandler {
         let permit = policy::decide(&before, &call.caller, call.action(), tenant.as_ref())?;
         let lost = {
             let grant = policy::authorize_role(&before, &call.caller, call.action())?;
-            shortened::by_policy(&before, &command, &|id| grant.sees_id(id), controllers::now(&before))
+            shortened::by_policy(&before, &command, &|id| grant.can_see_id(id), controllers::now(&before))
         };
         let intent = intent(Command::UpdatePolicy(command), key).with_consequences(lost);
         let ProposalOutcome { state, .. } =
@@ -216,8 +216,9 @@ impl BackupService for BackupHandler {
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let live = pagination::behind(&state.tenants, after.as_ref()).map(|(id, _)| id);
         let with_backups = pagination::behind(&state.backups, after.as_ref()).map(|(id, _)| id);
-        let mut ids: BTreeSet<&TenantId> = live.filter(|id| grant.sees_id(id)).take(page.size + 1).collect();
-        ids.extend(with_backups.filter(|id| grant.sees_id(id)).take(page.size + 1));
+        let mut ids: BTreeSet<&TenantId> =
+            live.filter(|id| grant.can_see_id(id)).take(page.size + 1).collect();
+        ids.extend(with_backups.filter(|id| grant.can_see_id(id)).take(page.size + 1));
         let (shown, next_page_token) = page.cut(ids.into_iter(), ToString::to_string);
         Ok(Response::new(v1::ListSummariesResponse {
             summaries: shown.into_iter().map(|id| convert::backup::summary(state, id, now)).collect(),
@@ -685,7 +686,7 @@ fn visible(
     text: &str,
 ) -> Result<TenantId, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
-    id.filter(|id| grant.sees_id(id)).cloned().ok_or_else(|| status::no_tenant(text))
+    id.filter(|id| grant.can_see_id(id)).cloned().ok_or_else(|| status::no_tenant(text))
 }
 
 pub(super) fn intent(command: impl Into<reeve_domain::Command>, key: Key) -> Intent {

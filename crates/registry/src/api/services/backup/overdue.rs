@@ -29,7 +29,7 @@ pub(super) async fn list(
         let (state, now) = (&reading.state, controllers::now(&reading.state));
         let grant = policy::authorize_role(state, &caller, action)?;
         let overdue = pagination::behind(&state.tenants, after.as_ref())
-            .filter(|(_, tenant)| schedule::is_overdue(state, tenant, now) && grant.sees(state, tenant))
+            .filter(|(_, tenant)| schedule::is_overdue(state, tenant, now) && grant.can_see(state, tenant))
             .map(|(id, _)| id);
         let (shown, next_page_token) = page.cut(overdue, ToString::to_string);
         let summaries = shown.into_iter().map(|id| convert::backup::summary(state, id, now));

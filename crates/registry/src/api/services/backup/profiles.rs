@@ -26,7 +26,7 @@ const OBSTACLES_MAX: usize = 20;
 const OBSTACLE_CHARS_MAX: usize = 300;
 
 /// The obstacles by tenant id. A tenant that was not checked has no entry.
-type Found = BTreeMap<String, BTreeSet<String>>;
+type ObstaclesByTenant = BTreeMap<String, BTreeSet<String>>;
 
 /// Adds the consequences to the response of a dry run. `state` is the dry run's result.
 pub(super) async fn review(
@@ -71,8 +71,8 @@ async fn find(
     found
 }
 
-async fn check(ctx: &HandlerContext, state: &State, route: &Route, until: Instant) -> Found {
-    let mut found = Found::new();
+async fn check(ctx: &HandlerContext, state: &State, route: &Route, until: Instant) -> ObstaclesByTenant {
+    let mut found = ObstaclesByTenant::new();
     let (Some(from), Some(to)) = (state.groups.get(&route.from), state.groups.get(&route.to)) else {
         return found;
     };

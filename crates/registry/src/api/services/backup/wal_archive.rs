@@ -26,7 +26,7 @@ pub(crate) async fn sync(
     wire: &v1::SyncWalArchiveRequest,
 ) -> Result<v1::SyncWalArchiveResponse, Status> {
     let agent = call.caller.agent().ok_or_else(|| denied("only an agent makes this call"))?;
-    let news = convert::news_from_wire(wire)?;
+    let bodies = convert::report_bodies_from_wire(wire)?;
     // Read linearizably. A stale State may lack the backup store. The response would then name no archive, and the
     // agent would discard WAL.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
@@ -34,9 +34,9 @@ pub(crate) async fn sync(
     let group = state.group_of_agent(&agent).filter(|group| state.is_primary(group, &agent));
     let not_primary = || reeve_convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary")));
     let group = group.ok_or_else(not_primary)?.clone();
-    for (archive, news) in news {
+    for (archive, body) in bodies {
         let agent = agent.clone();
-        let report = Report { agent, archive, news };
+        let report = Report { agent, archive, body };
         if wal_archive::is_news(&state, &report, controllers::now(&state)) {
             let permit = policy::decide(&state, &call.caller, call.action(), None)?;
             let intent = Intent::new(Command::Backup(backup::Command::ReportWalArchive(report)));

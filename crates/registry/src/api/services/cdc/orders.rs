@@ -4,7 +4,7 @@
 use prost::Message;
 use reeve_domain::group::Group;
 use reeve_domain::ids::StreamId;
-use reeve_domain::stream::cdc::edit::Earlier;
+use reeve_domain::stream::cdc::edit::ReplacedDefinition;
 use reeve_domain::stream::cdc::last_event::{self, Ended};
 use reeve_domain::stream::cdc::status::{self, View};
 use reeve_domain::stream::cdc::{self, Spec};
@@ -106,7 +106,7 @@ fn add_rules(view: &View<'_>, order: &mut v1::StreamOrder) -> Result<(), Status>
         rules::decode(mask).map(|mask| v1::StreamRules { tables, mask })
     };
     let of_spec = |spec: &Spec| wire(&spec.tables, spec.mask.as_deref());
-    let of_earlier = |old: &Earlier| wire(&old.tables, old.mask.as_deref());
+    let of_earlier = |old: &ReplacedDefinition| wire(&old.tables, old.mask.as_deref());
     let (edits, present) = (&view.definition.edits, of_spec(&view.definition.spec)?);
     let proposed = edits.proposal.as_ref().map(|proposal| of_spec(&proposal.spec));
     (order.tables, order.mask) = (present.tables, present.mask);

@@ -32,7 +32,7 @@ pub(crate) async fn get(
     let id = stream_id("stream", &wire.stream)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-    let is_refused = refused(&state, &id).is_some_and(|refused| grant.sees_id(&refused.tenant));
+    let is_refused = refused(&state, &id).is_some_and(|refused| grant.can_see_id(&refused.tenant));
     let stream = one(ctx, &state, &id).filter(|_| is_refused || may_see(&state, &grant, &id));
     Ok(v1::GetStreamResponse { stream: Some(stream.ok_or_else(|| not_found(&id))?) })
 }
@@ -69,11 +69,11 @@ pub(crate) async fn list(
 /// Whether the stream exists, and the caller may see every tenant whose changes the stream sends.
 pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bool {
     match state.cdc.tenant_of(id) {
-        Some(tenant) => grant.sees_id(tenant),
+        Some(tenant) => grant.can_see_id(tenant),
         None => {
             state.cdc.definitions.contains_key(id)
                 && grant.has_fleet_scope()
-                && state.cdc.named(id).all(|stream| grant.sees_id(&stream.tenant))
+                && state.cdc.named(id).all(|stream| grant.can_see_id(&stream.tenant))
         }
     }
 }

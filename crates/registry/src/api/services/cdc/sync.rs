@@ -42,7 +42,7 @@ pub(crate) async fn sync(
         })
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
-    let news = report::plan(&state, &agent, &observed, controllers::now(&state));
+    let planned = report::plan(&state, &agent, &observed, controllers::now(&state));
     // Save the reports in memory before proposing. The proposal marks a new stream as accepted by the agent. A client
     // that sees this mark then checks whether PostgreSQL must restart for the stream, and only the in-memory report
     // has that information.
@@ -53,8 +53,8 @@ pub(crate) async fn sync(
         all.extend(observed);
         all.retain(|id, _| state.cdc.streams.contains_key(id));
     }
-    if let Some(news) = news {
-        let intent = Intent::new(Command::Cdc(CdcCommand::Report(news)));
+    if let Some(planned) = planned {
+        let intent = Intent::new(Command::Cdc(CdcCommand::Report(planned)));
         state = ctx.propose(call, permit, intent).await?.state;
     }
 

@@ -80,7 +80,7 @@ impl ClusterService for ClusterHandler {
         let request_parts = [wire.csr_pem.as_bytes(), api.as_bytes(), peer.as_bytes()];
         let shown =
             PresentedToken::parse(&wire.token_id, &wire.token_secret, &request_parts, JoinKind::Node)?;
-        let former = join::vouch(&self.ctx, &call, &shown).await?;
+        let former = join::authorize_rejoin(&self.ctx, &call, &shown).await?;
         let addresses = NodeAddresses {
             api: api.clone(),
             peer: peer.clone(),
@@ -90,7 +90,7 @@ impl ClusterService for ClusterHandler {
         let principal = &joined.redeemed.principal;
         let chain = certificate::node(&self.ctx, &call, principal, &wire.csr_pem, [&api, &peer]).await?;
         let Some(node_id) = joined.redeemed.node else {
-            return Err(status::odd_answer("a node's token"));
+            return Err(status::unexpected_answer("a node's token"));
         };
         if let Some(former) = former.filter(|former| *former != node_id) {
             self.remove_former_node(&call, former, node_id).await;
@@ -190,14 +190,14 @@ impl ClusterService for ClusterHandler {
                 format!("the disk of node {transfer_target} is full; free space there, or name another node");
             return Err(error::status(Reason::WrongState, message, &[]));
         }
-        let witness = AuditOnly {
+        let record = AuditOnly {
             action: LEADER_TRANSFER.to_owned(),
             resource: AuditResource::Node(NodeId(transfer_target)),
             tenant: None,
             detail: format!("from node {}", self.ctx.node_id()),
             validity: None,
         };
-        let intent = Intent::new(Command::AuditOnly(witness));
+        let intent = Intent::new(Command::AuditOnly(record));
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         if !wire.validate_only {
             let handed = consensus.transfer_leader(transfer_target).await;

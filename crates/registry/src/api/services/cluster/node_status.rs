@@ -34,7 +34,7 @@ pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
         log_bytes: part("log"),
         snapshots_bytes: part("snapshots"),
         archive_bytes: part("archive"),
-        archive_whole: node.archive.is_whole(),
+        archive_whole: node.archive.is_complete(),
         audit_chains_whole: metrics.audit_chain_ok.get() == 1,
         audit_read_time: second(metrics.audit_last_verify.get()),
         backup_every: match positive(metrics.backup_every_seconds.get()) {

@@ -30,18 +30,18 @@ pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Sta
 /// Writes an audit record for this call. Then streams the State, which includes that record, followed by the archive.
 pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let witness = AuditOnly {
+    let record = AuditOnly {
         action: SNAPSHOT_SAVE.to_owned(),
         resource: AuditResource::Cluster,
         tenant: None,
         detail: format!("through node {}", ctx.node_id()),
         validity: None,
     };
-    let witnessed = ctx.propose(call, permit, Intent::new(Command::AuditOnly(witness))).await?;
+    let audited = ctx.propose(call, permit, Intent::new(Command::AuditOnly(record))).await?;
     let (send, receive) = mpsc::channel(QUEUE_MAX);
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&ctx, &witnessed.state, &send) {
+        if let Err(error) = write(&ctx, &audited.state, &send) {
             // The send fails only if the caller has disconnected.
             let _ = send.blocking_send(Err(to_status(error)));
         }

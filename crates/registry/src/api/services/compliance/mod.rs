@@ -65,7 +65,7 @@ impl ComplianceHandler {
             match wire.tenant.as_str() {
                 "" => pagination::behind(&state.tenants, after.as_ref())
                     .map(|(_, tenant)| Arc::as_ref(tenant))
-                    .filter(|tenant| grant.sees(state, tenant))
+                    .filter(|tenant| grant.can_see(state, tenant))
                     .take(page.size + 1)
                     .collect(),
                 text => vec![lookup::tenant(state, &grant, "tenant", text)?],
@@ -84,7 +84,7 @@ impl ComplianceHandler {
             let (archive, all, id) = (self.ctx.node.archive.clone(), state.clone(), tenant.id.clone());
             let mut family = {
                 let grant = policy::authorize_role(state, &call.caller, call.action())?;
-                origins.lineage.family(state, &id, &|id| grant.sees_id(id))
+                origins.lineage.family(state, &id, &|id| grant.can_see_id(id))
             };
             let read =
                 move || history::read(&archive, &all, &id, since, &mut family).map(|access| (access, family));

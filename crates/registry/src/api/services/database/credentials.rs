@@ -53,7 +53,7 @@ pub(crate) async fn rotate(
     let intent = Intent::new(Command::RotateCredential(command)).once(key).with_consequences(consequence);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
-        return Err(status::odd_answer("an operation"));
+        return Err(status::unexpected_answer("an operation"));
     };
     let found = ctx.find_operation(&answered.state, operation).await?;
     let liveness = ctx.liveness().await;
@@ -81,7 +81,7 @@ pub(crate) async fn list(
     let entries = pagination::behind(&state.tenants, after.as_ref())
         .map(|(_, tenant)| tenant.as_ref())
         .filter(|tenant| only.as_ref().is_none_or(|id| id == &tenant.id))
-        .filter(|tenant| grant.sees(state, tenant));
+        .filter(|tenant| grant.can_see(state, tenant));
     let (shown, next_page_token) = page.cut(entries, |tenant| tenant.id.to_string());
     Ok(v1::ListCredentialsResponse {
         credentials: shown

@@ -53,7 +53,7 @@ impl DatabaseService for DatabaseHandler {
         let wanted = wanted(state, &grant, &wire.tenant, group, wire.include_closed)?;
         let entries = pagination::behind(&state.findings, after.as_ref())
             .map(|(_, finding)| finding)
-            .filter(|finding| wanted.holds(finding) && sees(state, &grant, finding));
+            .filter(|finding| wanted.holds(finding) && can_see(state, &grant, finding));
         let (shown, next_page_token) = page.cut(entries, |finding| finding.id.to_string());
         Ok(Response::new(v1::ListFindingsResponse {
             findings: shown.into_iter().map(|finding| convert::finding(state, finding)).collect(),
@@ -75,7 +75,7 @@ impl DatabaseService for DatabaseHandler {
         let intent = Intent::new(Command::ScanTenant(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
-            return Err(status::odd_answer("an operation"));
+            return Err(status::unexpected_answer("an operation"));
         };
         let found = self.ctx.find_operation(&answered.state, operation).await?;
         let liveness = self.ctx.liveness().await;
@@ -158,7 +158,7 @@ impl DatabaseHandler {
             let mut placed = placed.filter_map(|id| state.tenants.get(id));
             match &wanted.tenant {
                 Some(tenant) => placed.any(|here| &here.id == tenant),
-                None => grant.sees_everything() || placed.any(|here| grant.sees(state, here)),
+                None => grant.can_see_everything() || placed.any(|here| grant.can_see(state, here)),
             }
         };
         let groups = state.groups.values().filter(|group| wanted.is_on(&group.name));
@@ -208,7 +208,7 @@ fn wanted(
 
 /// Whether the caller may see a finding. For a finding that belongs to a tenant, the caller needs access to that
 /// tenant. Any other finding could mention any tenant, so the caller needs access to all tenants.
-fn sees(state: &State, grant: &RoleGrant<'_>, finding: &Finding) -> bool {
+fn can_see(state: &State, grant: &RoleGrant<'_>, finding: &Finding) -> bool {
     let known = finding.tenant.as_ref().and_then(|id| state.tenants.get(id));
-    grant.sees_everything() || known.is_some_and(|tenant| grant.sees(state, tenant))
+    grant.can_see_everything() || known.is_some_and(|tenant| grant.can_see(state, tenant))
 }

@@ -49,7 +49,7 @@ pub(super) async fn sync(
     let mut orders = Vec::new();
     for store in due {
         let chosen =
-            keys::store_workers(&state, store).find(|group| liveness.hears_primary(&state, group, now));
+            keys::store_workers(&state, store).find(|group| liveness.has_live_primary(&state, group, now));
         if chosen.is_some_and(|group| group.primary == agent) {
             orders.push(order(ctx, &state, ring, store)?);
         }

@@ -42,13 +42,13 @@ enum Risk {
 type Statements = BTreeMap<u32, Vec<String>>;
 
 /// The consequences of an order.
-pub(super) struct Found {
+pub(super) struct Consequences {
     consequences: Vec<Consequence>,
     /// Whether the order is to record that the caller accepts a loss.
     records_acceptance: bool,
 }
 
-impl Found {
+impl Consequences {
     pub(super) fn intent(self, mut command: MigrationCommand, key: Key) -> Intent {
         if self.records_acceptance {
             command.accept_data_loss();
@@ -64,7 +64,7 @@ pub(super) async fn find(
     call: &AdmittedCall,
     command: &MigrationCommand,
     validate_only: bool,
-) -> Result<Option<Found>, Status> {
+) -> Result<Option<Consequences>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
     let stopped = validate_only.then(|| data_loss::of_stopped(&state, command)).flatten();
@@ -85,7 +85,7 @@ pub(super) async fn find(
         }
     };
     let consequences = stopped.into_iter().chain(found).collect();
-    Ok(Some(Found { consequences, records_acceptance: is_enforced && is_accepted }))
+    Ok(Some(Consequences { consequences, records_acceptance: is_enforced && is_accepted }))
 }
 
 fn risk(state: &State, command: &MigrationCommand) -> Risk {

@@ -51,7 +51,7 @@ pub(super) async fn build_template(
     let command = MigrationCommand::BuildTemplate(Box::new(Build { create, template }));
     let answered = ctx.propose_or_dry_run(call, permit, intent(command, key), wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
-        return Err(status::odd_answer("an operation"));
+        return Err(status::unexpected_answer("an operation"));
     };
     let found = ctx.find_operation(&answered.state, operation).await?;
     let liveness = ctx.liveness().await;

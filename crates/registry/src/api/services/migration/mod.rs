@@ -52,7 +52,7 @@ impl MigrationService for MigrationHandler {
         let intent = found.intent(command, key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
-            return Err(status::odd_answer("an operation"));
+            return Err(status::unexpected_answer("an operation"));
         };
         let found = self.ctx.find_operation(&answered.state, operation).await?;
         let task = found.as_ref().and_then(|operation| Migrate::of(operation));
@@ -104,7 +104,7 @@ impl MigrationService for MigrationHandler {
         let answered =
             self.ctx.propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &answered.answer else {
-            return Err(status::odd_answer("an operation"));
+            return Err(status::unexpected_answer("an operation"));
         };
         let state = &answered.state;
         let found = self.ctx.find_operation(state, operation).await?;

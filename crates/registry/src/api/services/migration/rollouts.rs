@@ -168,7 +168,7 @@ pub(super) async fn propose(
     let intent = found.intent(command, key);
     let answered = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
     let Answer::Rollout(id) = &answered.answer else {
-        return Err(status::odd_answer("a rollout"));
+        return Err(status::unexpected_answer("a rollout"));
     };
     detailed(ctx, call, &answered.state, id.as_str()).await.map(Some)
 }

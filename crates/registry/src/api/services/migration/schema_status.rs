@@ -43,7 +43,7 @@ pub(super) async fn get(
             t.schema.channel == channel
                 && is_in_use(t)
                 && !state.migrations.leaves_out(&t.id)
-                && grant.sees(state, t)
+                && grant.can_see(state, t)
         };
         state.tenants.values().map(AsRef::as_ref).filter(is_counted).collect()
     } else {

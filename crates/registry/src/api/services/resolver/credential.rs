@@ -32,7 +32,7 @@ enum PasswordChoice {
     InForce,
     /// The password of the tenant's other, inactive login. This password works only until the tenant's first
     /// credential rotation is complete.
-    Resting,
+    Inactive,
     /// The password that a running rotation will install. Only an agent may read it.
     Next(NextCredential),
 }
@@ -41,14 +41,14 @@ impl PasswordChoice {
     fn slot(&self, tenant: &Tenant) -> Slot {
         match self {
             PasswordChoice::InForce => tenant.credential.active,
-            PasswordChoice::Resting => tenant.credential.active.other(),
+            PasswordChoice::Inactive => tenant.credential.active.other(),
             PasswordChoice::Next(next) => next.slot,
         }
     }
 
     fn version(&self, tenant: &Tenant) -> u64 {
         match self {
-            PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.version,
+            PasswordChoice::InForce | PasswordChoice::Inactive => tenant.credential.version,
             PasswordChoice::Next(next) => next.version,
         }
     }
@@ -151,7 +151,7 @@ fn which(
     }
     Ok(match slot == active {
         true => PasswordChoice::InForce,
-        false => PasswordChoice::Resting,
+        false => PasswordChoice::Inactive,
     })
 }
 
@@ -173,12 +173,12 @@ fn open(
     let (slot, version) = (given.slot(tenant), given.version(tenant));
     let sealed = match given {
         PasswordChoice::Next(next) => &next.sealed,
-        PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
+        PasswordChoice::InForce | PasswordChoice::Inactive => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
         // The inactive login's password was encrypted with the previous version number in its AAD. A new tenant is
         // the exception: both of its passwords have version 1.
-        PasswordChoice::Resting => version.saturating_sub(1).max(1),
+        PasswordChoice::Inactive => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };
     // The AAD contains the tenant, the slot and the version, so decryption fails if the encrypted password was

@@ -36,7 +36,7 @@ pub(in crate::api) struct EncodedResponse {
 #[tonic::async_trait]
 impl UnaryHandler for ResolverHandler {
     const RPC: Rpc = Rpc::ResolverResolve;
-    type Asked = v1::ResolveRequest;
+    type RequestMessage = v1::ResolveRequest;
     type Answer = EncodedResponse;
 
     async fn answer(
@@ -54,7 +54,7 @@ impl UnaryHandler for ResolverHandler {
         let state = &reading.state;
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let (resolution, trust, explanation) = match self.encoded.get(state, &question) {
-            Some((tenant, bytes)) if grant.sees(state, tenant) && !wire.explain => {
+            Some((tenant, bytes)) if grant.can_see(state, tenant) && !wire.explain => {
                 (bytes, Trust::of(state, &tenant.placement.group), Vec::new())
             }
             _ => self.resolve_uncached(&reading, &grant, question, &wire)?,

@@ -82,7 +82,7 @@ pub(super) struct Watcher {
 /// Why the stream ended.
 enum StreamEnd {
     /// The watcher disconnected or this node is stopping. No final message is sent.
-    Left,
+    Disconnected,
     /// The watcher was too slow. Everything up to this revision was delivered.
     Lagged(Revision),
     /// The watcher must request a new listing. The revision is reported to the watcher as the oldest one available.
@@ -94,7 +94,7 @@ impl StreamEnd {
     /// The reason why the watcher must resynchronize, as a metric label. `None` if it need not resynchronize.
     fn resyncs(&self) -> Option<&'static str> {
         match self {
-            StreamEnd::Left | StreamEnd::Refused(_) => None,
+            StreamEnd::Disconnected | StreamEnd::Refused(_) => None,
             StreamEnd::Lagged(_) => Some("lagged"),
             StreamEnd::Again(_) => Some("compacted"),
         }
@@ -102,7 +102,7 @@ impl StreamEnd {
 
     fn final_frame(self) -> Option<Result<WatchFrame, Status>> {
         let event = match self {
-            StreamEnd::Left => return None,
+            StreamEnd::Disconnected => return None,
             StreamEnd::Refused(status) => return Some(Err(status)),
             StreamEnd::Lagged(after) => {
                 watch_response::Event::Lagged(watch_response::Lagged { resume_after_revision: after.0 })
@@ -164,7 +164,7 @@ impl Watcher {
 
     async fn run(&self, send: &Sender) -> Result<std::convert::Infallible, StreamEnd> {
         let (mut ticks, mut marks) = (ticks(self.bookmark_every), Bookmarks::default());
-        let (mut cursor, mut news) = match self.after {
+        let (mut cursor, mut subscription) = match self.after {
             Revision(0) => {
                 self.catch_up().await?;
                 let permit = self.listing_permit(send, &mut ticks, &mut marks).await?;
@@ -173,7 +173,7 @@ impl Watcher {
                 listed.map_err(|_| StreamEnd::Lagged(Revision(0)))??
             }
             after => {
-                let news = self.subscribe(after)?;
+                let subscription = self.subscribe(after)?;
                 self.catch_up().await?;
                 // Do not resume if policies can hide tenants from the watcher, or if the policies changed after the
                 // watcher's revision. In both cases this node cannot tell which tenants the watcher has already
@@ -182,7 +182,7 @@ impl Watcher {
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
                 }
-                (after, news)
+                (after, subscription)
             }
         };
         let mut spoke = Instant::now();
@@ -190,8 +190,8 @@ impl Watcher {
         loop {
             let frame = tokio::select! {
                 biased;
-                () = send.closed() => return Err(StreamEnd::Left),
-                item = news.next() => {
+                () = send.closed() => return Err(StreamEnd::Disconnected),
+                item = subscription.next() => {
                     let batch = batch(item)?;
                     // Authorize against a State at least as new as the change.
                     self.ctx.reach(batch.revision).await;
@@ -215,7 +215,7 @@ impl Watcher {
                 return Err(StreamEnd::Again(roots_changed));
             }
             if let Some(frame) = frame {
-                send.send(Ok(frame)).await.map_err(|_| StreamEnd::Left)?;
+                send.send(Ok(frame)).await.map_err(|_| StreamEnd::Disconnected)?;
                 spoke = Instant::now();
             }
             if marks.is_owed(cursor) {
@@ -235,8 +235,8 @@ impl Watcher {
         loop {
             tokio::select! {
                 biased;
-                () = send.closed() => return Err(StreamEnd::Left),
-                permit = &mut permit => return permit.map_err(|_| StreamEnd::Left),
+                () = send.closed() => return Err(StreamEnd::Disconnected),
+                permit = &mut permit => return permit.map_err(|_| StreamEnd::Disconnected),
                 _ = ticks.tick() => put(send, self.bookmark(Revision(0), marks)?).await?,
             }
         }
@@ -266,12 +266,12 @@ impl Watcher {
         }
         let state = reading.state;
         let grant = self.authorize_role(&state)?;
-        let news = self.subscribe(state.revision)?;
+        let subscription = self.subscribe(state.revision)?;
         for (number, tenant) in state.tenants.values().enumerate() {
             if number % CHUNK == CHUNK - 1 {
                 tokio::task::yield_now().await;
             }
-            if grant.sees(&state, tenant) {
+            if grant.can_see(&state, tenant) {
                 if self.policies.is_some() {
                     self.sent.lock().insert(tenant.id.clone());
                 }
@@ -286,7 +286,7 @@ impl Watcher {
         let revision = state.revision;
         let done = watch_response::InitialDone { revision: revision.0 };
         put(send, watch_response::Event::InitialDone(done)).await?;
-        Ok((revision, news))
+        Ok((revision, subscription))
     }
 
     fn subscribe(&self, after: Revision) -> Result<Subscription, StreamEnd> {
@@ -301,7 +301,7 @@ impl Watcher {
         // involves an external provider's CA, because some watchers need the CA and others already have it.
         let has_ca =
             |event: &Event| matches!(event, Event::Resolves(one) if one.trust.provider_ca().is_some());
-        if self.policies.is_none() && grant.sees_everything() && !batch.events.iter().any(has_ca) {
+        if self.policies.is_none() && grant.can_see_everything() && !batch.events.iter().any(has_ca) {
             let encode = || Some(self.seen(batch, &state, &grant).ok()??.encode_to_vec().into());
             return Ok(batch.wire(&self.network, encode).map(WatchFrame::Shared));
         }
@@ -321,7 +321,7 @@ impl Watcher {
         let mut delta = watch_response::Delta { revision: batch.revision.0, ..Default::default() };
         for event in &*batch.events {
             match event {
-                Event::Resolves(resolution) if grant.sees_id(&resolution.tenant) => {
+                Event::Resolves(resolution) if grant.can_see_id(&resolution.tenant) => {
                     if self.policies.is_some() {
                         self.sent.lock().insert(resolution.tenant.clone());
                     }
@@ -336,7 +336,7 @@ impl Watcher {
                 Event::Resolves(resolution) if self.sent.lock().remove(&resolution.tenant) => {
                     delta.removed_tenant_ids.push(resolution.tenant.to_string());
                 }
-                Event::Gone(tenant) if self.sent.lock().remove(tenant) || grant.sees_id(tenant) => {
+                Event::Gone(tenant) if self.sent.lock().remove(tenant) || grant.can_see_id(tenant) => {
                     delta.removed_tenant_ids.push(tenant.to_string());
                 }
                 _ => {}
@@ -382,12 +382,12 @@ fn batch(item: Option<WatchItem>) -> Result<Arc<Batch>, StreamEnd> {
     match item {
         Some(WatchItem::Batch(batch)) => Ok(batch),
         Some(WatchItem::Lagged { resume_after }) => Err(StreamEnd::Lagged(resume_after)),
-        None => Err(StreamEnd::Left),
+        None => Err(StreamEnd::Disconnected),
     }
 }
 
 async fn put(send: &Sender, event: watch_response::Event) -> Result<(), StreamEnd> {
-    send.send(Ok(own(event))).await.map_err(|_| StreamEnd::Left)
+    send.send(Ok(own(event))).await.map_err(|_| StreamEnd::Disconnected)
 }
 
 fn own(event: watch_response::Event) -> WatchFrame {

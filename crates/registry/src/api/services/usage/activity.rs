@@ -56,7 +56,7 @@ pub(super) async fn get(
             ..Default::default()
         };
         // A new leader has no heartbeats yet, so a missing heartbeat alone does not mean that the agent is down.
-        let is_silent = !liveness.hears(&member.name, wall())
+        let is_silent = !liveness.has_recent_heartbeat(&member.name, wall())
             && (liveness.agents.contains_key(&member.name) || state.is_silent(&member.name));
         let is_primary = member.name == group.primary;
         answers.push(async move {

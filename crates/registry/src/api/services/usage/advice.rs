@@ -99,7 +99,7 @@ fn select<'a>(
         tenant.schema.channel == *channel && is_in_use(tenant) && !state.migrations.leaves_out(&tenant.id)
     };
     let tenants: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_included).collect();
-    if !grant.has_fleet_scope() || !tenants.iter().all(|tenant| grant.sees(state, tenant)) {
+    if !grant.has_fleet_scope() || !tenants.iter().all(|tenant| grant.can_see(state, tenant)) {
         let why = "a channel's advice includes tenants that you may not see; ask for one tenant's advice";
         return Err(error::status(Reason::PermissionDenied, why, &[]));
     }

@@ -48,16 +48,16 @@ pub(super) async fn get(
     let (tenant, (marks, groups)) = match &group {
         Some(name) => {
             state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
-            let sees = |tenant: &Tenant| grant.sees(&state, tenant);
+            let can_see = |tenant: &Tenant| grant.can_see(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
             // The caller must be allowed to see all of the group's current tenants. The caller also needs fleet-wide
             // scope, because the samples include tenants that have left the group.
-            if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
+            if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(can_see)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
-            let marks = marks::of_group(&state, name, earliest, sees);
+            let marks = marks::of_group(&state, name, earliest, can_see);
             (None, (marks, BTreeSet::from([name])))
         }
         None => {

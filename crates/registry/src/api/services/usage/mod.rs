@@ -91,7 +91,7 @@ impl UsageService for UsageHandler {
         let usage = &self.ctx.node.usage;
         let mut ranking =
             usage.with_reports(|reports| top_tenants::rank(&state, groups, reports, by, wall()));
-        ranking.tenants.retain(|(tenant, _)| grant.sees(&state, tenant));
+        ranking.tenants.retain(|(tenant, _)| grant.can_see(&state, tenant));
         let shown = ranking.tenants.iter().take(limit as usize);
         let tenants = shown.map(|(tenant, load)| v1::TenantLoad {
             tenant_id: tenant.id.to_string(),

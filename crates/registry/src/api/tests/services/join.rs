@@ -109,10 +109,10 @@ async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let config = second_node(&world, folder.path());
-    let roll = || world.state().nodes.keys().map(|id| id.0).collect::<Vec<_>>();
+    let members = || world.state().nodes.keys().map(|id| id.0).collect::<Vec<_>>();
     let token = node_token(&world, path("token")).await;
     assert_eq!(join::join(&config, &token).await.unwrap().id, 2);
-    assert_eq!(roll(), [1, 2]);
+    assert_eq!(members(), [1, 2]);
     let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
 
     // If no node responds, the rejoin keeps the data directory, because it may hold the last copy of the cluster's
@@ -127,12 +127,12 @@ async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     // rejoin must not create another id.
     std::fs::create_dir(path("ca.crt.tmp")).unwrap();
     rejoin::rejoin(&config, None).await.unwrap_err();
-    assert_eq!(roll(), [1, 3]);
+    assert_eq!(members(), [1, 3]);
     std::fs::remove_dir(path("ca.crt.tmp")).unwrap();
     let done = rejoin::rejoin(&config, None).await.unwrap();
     assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![]));
     assert_eq!(Consensus::owner_of(&done.quarantine).unwrap(), 2);
-    assert_eq!(roll(), [1, 3]);
+    assert_eq!(members(), [1, 3]);
     let left = [config.data_dir.join("rejoin.token"), done.quarantine.join("identity.key")];
     assert!(left.iter().all(|secret| !secret.exists()), "{left:?}");
 
@@ -142,7 +142,7 @@ async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     }
     let refused = format!("{:#}", rejoin::rejoin(&config, None).await.unwrap_err());
     assert!(refused.contains("--token-file"), "{refused}");
-    assert_eq!(roll(), [1, 3]);
+    assert_eq!(members(), [1, 3]);
 }
 
 /// A join request with a token that the node generated itself.

@@ -9,17 +9,17 @@ use reeve_storage::files;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExitKind {
     /// A restart would fail with the same error.
-    ForGood,
+    Permanent,
     /// Disk space or file descriptors ran out, and may be available again after a restart.
-    ForNow,
+    Temporary,
 }
 
 impl ExitKind {
     /// The exit code. docs/reference/hosts.md lists the codes after which the service manager restarts the node.
     fn status(self) -> i32 {
         match self {
-            ExitKind::ForGood => 70,
-            ExitKind::ForNow => 75,
+            ExitKind::Permanent => 70,
+            ExitKind::Temporary => 75,
         }
     }
 }
@@ -51,7 +51,7 @@ impl Fatal {
 
     /// Reports an error that a restart cannot fix.
     pub fn raise(&self, why: &str) {
-        (self.0)(ExitKind::ForGood, why);
+        (self.0)(ExitKind::Permanent, why);
     }
 
     /// Reports a failed disk operation. If disk space or file descriptors ran out, the exit status asks for a restart.
@@ -59,8 +59,8 @@ impl Fatal {
     /// reserves space).
     pub fn raise_for(&self, what: &str, error: &io::Error) {
         let end = match files::is_wanting(error) {
-            true => ExitKind::ForNow,
-            false => ExitKind::ForGood,
+            true => ExitKind::Temporary,
+            false => ExitKind::Permanent,
         };
         (self.0)(end, &format!("{what}: {error}"));
     }

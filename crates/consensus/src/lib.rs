@@ -135,7 +135,7 @@ struct Inner {
     flushed: FlushedIndexFn,
     freshness: Freshness,
     programs: PeerVersions,
-    wholes: ArchiveStatuses,
+    archive_statuses: ArchiveStatuses,
     exit: membership::removal::RemovalLock,
     leadership: watch::Receiver<Leadership>,
     forwarder: Forwarder,
@@ -299,7 +299,7 @@ impl Consensus {
             flushed,
             freshness: Freshness::new(),
             programs: PeerVersions::default(),
-            wholes: ArchiveStatuses::default(),
+            archive_statuses: ArchiveStatuses::default(),
             exit: membership::removal::RemovalLock::default(),
             leadership,
             forwarder,
@@ -404,7 +404,7 @@ impl Consensus {
                 return;
             }
             if now.state != openraft::ServerState::Leader {
-                self.0.wholes.forget();
+                self.0.archive_statuses.forget();
             }
             let current = Leadership::of(&now);
             lead.send_if_modified(|known| known.renew(current));
@@ -444,8 +444,8 @@ impl Consensus {
         &self.0.disk
     }
 
-    fn wholes(&self) -> &ArchiveStatuses {
-        &self.0.wholes
+    fn archive_statuses(&self) -> &ArchiveStatuses {
+        &self.0.archive_statuses
     }
 
     fn exit(&self) -> &membership::removal::RemovalLock {

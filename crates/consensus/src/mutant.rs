@@ -10,7 +10,7 @@ pub enum Mutant {
     /// A linearizable read skips the ReadIndex round.
     ReadWithoutIndex,
     /// When a node requests a read index, the leader does not check whether that node and the leader form a quorum.
-    BelieveWitness,
+    SkipQuorumCheck,
     /// Recovery applies only the entries that the surviving node knew to be committed.
     RecoverCommittedOnly,
     /// A restore continues from the backup's revision instead of skipping ahead.
@@ -28,11 +28,11 @@ pub enum Mutant {
     /// A joint configuration that a crash left behind is never finished.
     LeaveJoint,
     /// A learner is never promoted while its archive has a gap, even if no voter can fill the gap.
-    WaitForWhole,
+    WaitForCompleteArchive,
     /// A snapshot gets its final name before the archive is flushed.
     ArchiveBehind,
     /// An archive counts as complete before the records that it fetched are flushed.
-    WholeBeforeFlush,
+    CompleteBeforeFlush,
     /// An archive saves the list of records that it holds before it has written the index pages for those records.
     KnownBeforePages,
     /// An archive sync that failed on a full disk is retried.
@@ -40,7 +40,7 @@ pub enum Mutant {
     /// A command is written without checking the cluster version.
     SkipVersionGate,
     /// The cluster version is raised without checking what the other nodes support.
-    RaiseAlone,
+    RaiseUnchecked,
     /// The first change under a new leader reuses the revision of the previous change.
     ReuseRevision,
     /// A node reports zero staleness, however old its last contact with the leader is.
@@ -67,9 +67,9 @@ pub enum Mutant {
     /// A replication stream measures its timeout from the last response, even if the stream has been idle since then.
     SilenceFromAnswer,
     /// A node that was removed from State cannot be elected, although its vote is still needed.
-    DenyByRoll,
+    DenyRemovedCandidate,
     /// A node keeps running although its peers report that its data directory was rolled back.
-    BelieveFolder,
+    IgnoreRollback,
 }
 
 impl Mutant {
@@ -78,22 +78,22 @@ impl Mutant {
         match self {
             Mutant::AnswerBeforeFlush => "answer_before_flush",
             Mutant::ReadWithoutIndex => "read_without_index",
-            Mutant::BelieveWitness => "believe_witness",
+            Mutant::SkipQuorumCheck => "skip_quorum_check",
             Mutant::RecoverCommittedOnly => "recover_committed_only",
-            Mutant::RestoreWithoutBump => "restore_without_leap",
+            Mutant::RestoreWithoutBump => "restore_without_bump",
             Mutant::StrayState => "stray_state",
             Mutant::ForgetVote => "forget_vote",
             Mutant::ForgetRequest => "forget_request",
             Mutant::ReadBeforeApplied => "read_before_applied",
             Mutant::ShortSnapshot => "short_snapshot",
             Mutant::LeaveJoint => "leave_joint",
-            Mutant::WaitForWhole => "wait_for_whole",
+            Mutant::WaitForCompleteArchive => "wait_for_complete_archive",
             Mutant::ArchiveBehind => "archive_behind",
-            Mutant::WholeBeforeFlush => "whole_before_flush",
+            Mutant::CompleteBeforeFlush => "complete_before_flush",
             Mutant::KnownBeforePages => "known_before_pages",
             Mutant::SyncAgain => "sync_again",
             Mutant::SkipVersionGate => "skip_version_gate",
-            Mutant::RaiseAlone => "raise_alone",
+            Mutant::RaiseUnchecked => "raise_unchecked",
             Mutant::ReuseRevision => "reuse_revision",
             Mutant::UnderstateAge => "understate_age",
             Mutant::WatchGap => "watch_gap",
@@ -106,17 +106,17 @@ impl Mutant {
             Mutant::HeavyCalls => "heavy_calls",
             Mutant::KeepLaterTail => "keep_later_tail",
             Mutant::SilenceFromAnswer => "silence_from_answer",
-            Mutant::DenyByRoll => "deny_by_roll",
-            Mutant::BelieveFolder => "believe_folder",
+            Mutant::DenyRemovedCandidate => "deny_removed_candidate",
+            Mutant::IgnoreRollback => "ignore_rollback",
         }
     }
 
     /// Whether this process, or a test on this thread, has injected the bug. Always false in a normal build.
     #[inline]
     #[allow(clippy::needless_bool, reason = "which checks are left depends on the features")]
-    pub fn is_planted(self) -> bool {
+    pub fn is_injected(self) -> bool {
         #[cfg(any(test, feature = "test-support"))]
-        if simulated::PLANTED.get() == Some(self) {
+        if simulated::INJECTED.get() == Some(self) {
             return true;
         }
         #[cfg(all(feature = "mutants", not(test)))]
@@ -148,6 +148,6 @@ pub mod simulated {
     use std::cell::Cell;
 
     thread_local! {
-        pub static PLANTED: Cell<Option<super::Mutant>> = const { Cell::new(None) };
+        pub static INJECTED: Cell<Option<super::Mutant>> = const { Cell::new(None) };
     }
 }

@@ -97,7 +97,7 @@ pub fn step_back() {
 ///
 /// A low priority alone is not enough. Once a low-priority thread is running, it keeps the CPU for milliseconds. A
 /// single Raft write has to wait for the CPU about twenty times, so those delays would add up.
-pub fn give_way() {
+pub fn yield_cpu() {
     std::thread::sleep(Duration::from_micros(1));
 }
 

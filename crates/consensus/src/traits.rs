@@ -34,7 +34,7 @@ pub trait AppliedSink: Send + Sync {
 #[derive(Debug)]
 pub enum NotDurable {
     /// The call can be retried.
-    Yet(io::Error),
+    Retryable(io::Error),
     /// The call must not be retried in this process, because earlier writes may have been lost too.
     Ever(io::Error),
 }

@@ -81,7 +81,7 @@ pub fn read(
     // than the log's last entry. The log is then an older copy, and a later leader may have overwritten the entries
     // at its end. In that case, apply only the committed entries.
     let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
-    let end = match Mutant::RecoverCommittedOnly.is_planted() {
+    let end = match Mutant::RecoverCommittedOnly.is_injected() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
         // No entry in the log has a greater id than the snapshot's last entry. Ids are ordered by term first, so any

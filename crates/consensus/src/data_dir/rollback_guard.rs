@@ -116,7 +116,7 @@ impl RollbackGuard {
         let Some(home) = self.0.home.get().filter(|_| upto > own) else {
             return Ok(());
         };
-        if Mutant::BelieveFolder.is_planted() {
+        if Mutant::IgnoreRollback.is_injected() {
             return Ok(());
         }
         let why = format!(
@@ -124,7 +124,7 @@ impl RollbackGuard {
              {own}: all of {} was rolled back; {REJOIN}; {RECOVER}",
             home.folder.display()
         );
-        divergence::condemn(&home.folder, &home.fatal, DataDirFault::RolledBack(upto), &why);
+        divergence::stop_permanently(&home.folder, &home.fatal, DataDirFault::RolledBack(upto), &why);
         Err(Status::failed_precondition("the data folder of this node was rolled back"))
     }
 
@@ -183,13 +183,13 @@ impl Consensus {
     }
 
     /// The durable indexes of all nodes, including this leader, for its status message.
-    pub(crate) fn held_to_tell(&self, committed: u64) -> Vec<wire::Held> {
+    pub(crate) fn durable_indexes_to_send(&self, committed: u64) -> Vec<wire::Held> {
         self.others().record_held(self.node_id(), self.held(), committed);
         self.others().all()
     }
 
     /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
-    pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
+    pub(crate) fn receive_durable_indexes(&self, reported: &[wire::Held], committed: u64) {
         // Ignore an index that is above the commit index, because it is invalid. Do not record the commit index in
         // its place. The node in question may not have reached the commit index yet, and would then stop as if it had
         // been rolled back.

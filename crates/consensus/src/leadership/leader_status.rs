@@ -37,7 +37,7 @@ impl Consensus {
             let marked = runtime::spawn_blocking(move || save_mark()).await;
             is_marked = self.is_written("the durable watermark", marked.unwrap_or(Ok(())), is_marked);
             if self.is_leader() {
-                self.tell_once();
+                self.send_status();
             }
         }
     }
@@ -60,7 +60,7 @@ impl Consensus {
         false
     }
 
-    pub(crate) fn tell_once(&self) {
+    pub(crate) fn send_status(&self) {
         // Read the clocks before the commit index. Each node computes the age of the status from these clock
         // readings. If this process is paused between the two reads, the status looks older than it is. That is safe,
         // whereas a status that looked too recent would not be.
@@ -76,7 +76,7 @@ impl Consensus {
             quorum_age_ms,
             began,
         );
-        let (known, held) = (self.known_to_tell(), self.held_to_tell(status.committed_index));
+        let (known, held) = (self.versions_to_send(), self.durable_indexes_to_send(status.committed_index));
         let differed_age_ms = self.differed().map(|age| age.as_millis() as u64);
         self.0.log_time.group(metrics.membership_config.voter_ids().collect());
         for (id, node) in metrics.membership_config.nodes().filter(|(id, _)| **id != self.node_id()) {
@@ -95,7 +95,7 @@ impl Consensus {
             };
             let (freshness, compare, id) = (self.0.freshness.clone(), self.0.compare.clone(), *id);
             let (disk, programs) = (self.0.disk.clone(), self.0.programs.clone());
-            let (wholes, log_time) = (self.0.wholes.clone(), self.0.log_time.clone());
+            let (archive_statuses, log_time) = (self.0.archive_statuses.clone(), self.0.log_time.clone());
             let (others, timer) = (self.others().clone(), self.0.timer.clone());
             let question = StatusPoll {
                 term: metrics.current_term,
@@ -117,7 +117,7 @@ impl Consensus {
                     log_time.record_clock(id, response.wall_ms, time::now());
                     programs.record_response(id, &response, question.at);
                     others.record_held(id, response.held_index, status.committed_index);
-                    wholes.record_response(id, question, &response);
+                    archive_statuses.record_response(id, question, &response);
                     let (full, slow) = (response.disk_full, response.disk_slow);
                     disk.record_health(id, DiskHealth { full, slow });
                     if differed_age_ms.is_some() {

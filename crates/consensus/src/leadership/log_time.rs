@@ -60,7 +60,7 @@ impl LogTime {
     /// The current log time. It is never earlier than `applied` or than a timestamp already issued.
     pub(crate) fn stamp(&self, applied: Stamp, asking: StampRequest) -> Stamp {
         let mut clocks = self.0.lock();
-        let now = match asking.is_alone || Mutant::OwnClock.is_planted() {
+        let now = match asking.is_alone || Mutant::OwnClock.is_injected() {
             true => Some(asking.wall_ms),
             false => clocks.middle(asking),
         };

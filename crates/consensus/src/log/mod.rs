@@ -465,7 +465,7 @@ impl RaftLogStorage<C> for LogStore {
         let mut inner = self.shared.inner.lock();
         self.shared.grown(inner.log()?.append(sealed))?;
         inner.recent.append(appended);
-        if Mutant::AnswerBeforeFlush.is_planted() {
+        if Mutant::AnswerBeforeFlush.is_injected() {
             callback.io_completed(Ok(()));
             return inner.log()?.flush(true, None);
         }

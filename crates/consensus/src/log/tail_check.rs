@@ -24,7 +24,7 @@ use rustix::fs::{Advice, fadvise};
 use super::aad;
 use super::wal::Wal;
 use crate::data_dir::REJOIN;
-use crate::threads::give_way;
+use crate::threads::yield_cpu;
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -124,7 +124,7 @@ fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
     let file = fs::File::open(path)?;
     let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len()).unwrap_or_default());
     while (&file).take(BYTES_AT_ONCE as u64).read_to_end(&mut bytes)? == BYTES_AT_ONCE {
-        give_way();
+        yield_cpu();
     }
     Ok(bytes)
 }

@@ -69,7 +69,7 @@ impl ArchiveStatuses {
     }
 
     /// The nodes that recently reported a complete archive in this term.
-    pub(crate) fn lately(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
+    pub(crate) fn recent(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
         let reports = self.0.lock();
         let counts = |question: &StatusPoll| {
             question.term == term && now.saturating_duration_since(question.at) <= LATELY
@@ -99,7 +99,7 @@ impl IncompleteSince {
 
 impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
-    pub(crate) fn own_whole(&self) -> Option<u64> {
+    pub(crate) fn own_complete_index(&self) -> Option<u64> {
         // Read the applied index before checking the archive for gaps. When a node installs a snapshot, it records
         // the gap before it publishes the new applied index. So this order cannot miss a gap below the index.
         let applied_index = self.published().applied_index;
@@ -121,27 +121,31 @@ mod tests {
 
     #[test]
     fn a_report_expires_and_is_valid_only_in_its_term() {
-        let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
+        let (archive_statuses, start) = (ArchiveStatuses::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        wholes.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
+        archive_statuses.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
         let whole = CompleteArchive { upto: 990, lag: 10 };
-        assert_eq!(wholes.lately(3, at(1_900)), [(2, whole)].into());
-        assert_eq!(wholes.lately(3, at(2_100)), [].into(), "the report has expired");
-        assert_eq!(wholes.lately(4, at(100)), [].into(), "the report is from another term");
-        wholes.forget();
-        assert_eq!(wholes.lately(3, at(100)), [].into());
+        assert_eq!(archive_statuses.recent(3, at(1_900)), [(2, whole)].into());
+        assert_eq!(archive_statuses.recent(3, at(2_100)), [].into(), "the report has expired");
+        assert_eq!(archive_statuses.recent(4, at(100)), [].into(), "the report is from another term");
+        archive_statuses.forget();
+        assert_eq!(archive_statuses.recent(3, at(100)), [].into());
     }
 
     #[test]
     fn the_response_to_the_latest_poll_wins() {
-        let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
+        let (archive_statuses, start) = (ArchiveStatuses::default(), Instant::now());
         let later = start + Duration::from_millis(100);
-        wholes.record_response(2, status_poll(3, later), &lead_response(false, None));
-        wholes.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
-        assert_eq!(wholes.lately(3, later), [].into(), "the late response to an earlier poll is ignored");
-        wholes.record_response(2, status_poll(3, later), &lead_response(true, None));
+        archive_statuses.record_response(2, status_poll(3, later), &lead_response(false, None));
+        archive_statuses.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
+        assert_eq!(
+            archive_statuses.recent(3, later),
+            [].into(),
+            "the late response to an earlier poll is ignored"
+        );
+        archive_statuses.record_response(2, status_poll(3, later), &lead_response(true, None));
         let older = CompleteArchive { upto: u64::MAX, lag: 0 };
-        assert_eq!(wholes.lately(3, later), [(2, older)].into(), "an older release sends no index");
+        assert_eq!(archive_statuses.recent(3, later), [(2, older)].into(), "an older release sends no index");
     }
 
     #[test]

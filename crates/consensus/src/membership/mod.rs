@@ -82,14 +82,14 @@ pub(crate) struct MembershipView {
     pub(crate) configs: Vec<BTreeSet<u64>>,
     pub(crate) learners: BTreeSet<u64>,
     /// The members that respond and have disk space. May include this node.
-    pub(crate) well: BTreeSet<u64>,
+    pub(crate) healthy: BTreeSet<u64>,
     /// For each other node, the index of the last entry that it holds.
     pub(crate) matched: BTreeMap<u64, u64>,
     /// The nodes whose archive is complete, and up to which index. May include this node.
     pub(crate) whole: BTreeMap<u64, CompleteArchive>,
     /// Whether every voter's archive has been incomplete for some time. If so, a learner cannot fill the gaps in its
     /// own archive, and is promoted despite them.
-    pub(crate) nobody_is_whole: bool,
+    pub(crate) no_archive_is_complete: bool,
     pub(crate) last_index: u64,
     /// The last purged index. A node that lacks this entry gets a snapshot, which leaves a gap in its archive.
     pub(crate) purged: u64,
@@ -101,8 +101,8 @@ impl MembershipView {
     /// could not commit and would block all writes.
     fn can_decide_without(&self, voters: &BTreeSet<u64>, node: u64) -> bool {
         let left: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != node).collect();
-        let well = left.intersection(&self.well).count();
-        !left.is_empty() && well > left.len() / 2
+        let healthy = left.intersection(&self.healthy).count();
+        !left.is_empty() && healthy > left.len() / 2
     }
 
     /// The voters that were removed from State but are still needed for a quorum.
@@ -143,13 +143,13 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     // Remove unhealthy voters first, since they do not help to form a quorum. The leader removes itself last, so that
     // it can still remove the other nodes.
     let mut gone: Vec<u64> = voters.difference(&roll).copied().collect();
-    gone.sort_by_key(|id| (*id == group.leader, group.well.contains(id)));
+    gone.sort_by_key(|id| (*id == group.leader, group.healthy.contains(id)));
     if let Some(gone) = gone.iter().find(|id| group.can_decide_without(&voters, **id)) {
         return Some(MembershipChange::RemoveVoter(*gone));
     }
     let caught_up = |id: &&u64| {
         let is_near = |matched: &u64| group.last_index.saturating_sub(*matched) <= LAG_MAX;
-        let is_complete = group.nobody_is_whole || group.is_complete(**id);
+        let is_complete = group.no_archive_is_complete || group.is_complete(**id);
         is_complete && group.matched.get(id).is_some_and(is_near)
     };
     if let Some(ready) = group.learners.iter().find(caught_up) {
@@ -263,17 +263,17 @@ impl Consensus {
         let mut matched: BTreeMap<u64, u64> =
             replication.filter_map(|(id, at)| at.map(|at| (id, at.index))).collect();
         matched.remove(&self.node_id());
-        let mut whole = self.wholes().lately(metrics.current_term, time::now());
-        let own = self.own_whole().map(|upto| CompleteArchive { upto, lag: 0 });
+        let mut whole = self.archive_statuses().recent(metrics.current_term, time::now());
+        let own = self.own_complete_index().map(|upto| CompleteArchive { upto, lag: 0 });
         whole.extend(own.map(|own| (self.node_id(), own)));
-        let well = membership.nodes().map(|(id, _)| *id);
+        let healthy = membership.nodes().map(|(id, _)| *id);
         MembershipView {
             configs: membership.get_joint_config().clone(),
-            well: well.filter(|id| self.is_well(*id)).collect(),
+            healthy: healthy.filter(|id| self.is_well(*id)).collect(),
             learners: membership.non_write_voter_ids().collect(),
             matched,
             whole,
-            nobody_is_whole: false,
+            no_archive_is_complete: false,
             last_index,
             purged: metrics.purged.map_or(0, |id| id.index),
             leader: self.node_id(),
@@ -289,15 +289,15 @@ impl Consensus {
             beat.tick().await;
             let leads = self.raft().metrics().borrow_watched().state == ServerState::Leader;
             if !leads {
-                self.wholes().forget();
+                self.archive_statuses().forget();
                 (incomplete, needed) = (IncompleteSince::default(), Vec::new());
                 continue;
             }
             let mut group = self.group();
             let is_open = self.handlers().archive_is_open();
             let is_any = self.voters().iter().any(|id| group.whole.contains_key(id));
-            group.nobody_is_whole =
-                incomplete.has_lasted(is_open, is_any, time::now()) && !Mutant::WaitForWhole.is_planted();
+            group.no_archive_is_complete = incomplete.has_lasted(is_open, is_any, time::now())
+                && !Mutant::WaitForCompleteArchive.is_injected();
             let published = self.published();
             let still = std::mem::replace(&mut needed, group.needed(&published.state));
             if needed != still && !needed.is_empty() {
@@ -320,7 +320,7 @@ impl Consensus {
                      its archive"
                 );
             }
-            if matches!(next, MembershipChange::FinishJoint(_)) && Mutant::LeaveJoint.is_planted() {
+            if matches!(next, MembershipChange::FinishJoint(_)) && Mutant::LeaveJoint.is_injected() {
                 continue;
             }
             if self.is_shutting_down() && !matches!(next, MembershipChange::FinishJoint(_)) {
@@ -377,11 +377,11 @@ mod tests {
     fn group(voters: &[u64], learners: &[u64], matched: &[(u64, u64)]) -> MembershipView {
         MembershipView {
             configs: vec![voters.iter().copied().collect()],
-            well: voters.iter().copied().collect(),
+            healthy: voters.iter().copied().collect(),
             learners: learners.iter().copied().collect(),
             matched: matched.iter().copied().collect(),
             whole: matched.iter().map(|(id, at)| (*id, whole(*at))).collect(),
-            nobody_is_whole: false,
+            no_archive_is_complete: false,
             last_index: 1000,
             purged: 0,
             leader: 1,
@@ -427,7 +427,7 @@ mod tests {
     fn a_learner_is_promoted_when_no_voter_has_a_complete_archive() {
         let mut holed = group(&[1], &[2], &[(2, 1000)]);
         holed.whole.clear();
-        holed.nobody_is_whole = true;
+        holed.no_archive_is_complete = true;
         assert_eq!(next_move(&roll(&[1, 2]), &holed), Some(MembershipChange::Promote(2)));
         holed.matched.insert(2, 10);
         assert_eq!(next_move(&roll(&[1, 2]), &holed), None, "the learner must still catch up");
@@ -461,7 +461,7 @@ mod tests {
     fn unhealthy_voters_are_removed_first_and_needed_voters_stay() {
         // Nodes 3, 4 and 5 were removed from State, and 4 and 5 are dead.
         let mut dead = group(&[1, 2, 3, 4, 5], &[], &[]);
-        dead.well = [1, 2, 3].into();
+        dead.healthy = [1, 2, 3].into();
         assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(4)));
         dead.configs = vec![[1, 2, 3, 5].into()];
         assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(5)));
@@ -470,14 +470,14 @@ mod tests {
 
         // Node 3 is down, so without node 2 there would be no quorum.
         let mut needed = group(&[1, 2, 3], &[], &[]);
-        needed.well = [1, 2].into();
+        needed.healthy = [1, 2].into();
         assert_eq!(next_move(&roll(&[1, 3]), &needed), None);
         assert_eq!(needed.needed(&roll(&[1, 3])), [2]);
         assert!(needed.needed(&roll(&[])).is_empty());
-        needed.well.insert(3);
+        needed.healthy.insert(3);
         assert_eq!(next_move(&roll(&[1, 3]), &needed), Some(MembershipChange::RemoveVoter(2)));
         // A replacement can be promoted meanwhile.
-        needed.well.remove(&3);
+        needed.healthy.remove(&3);
         needed.learners.insert(4);
         (needed.matched, needed.whole) = ([(4, 1000)].into(), [(4, whole(1000))].into());
         assert_eq!(next_move(&roll(&[1, 3, 4]), &needed), Some(MembershipChange::Promote(4)));

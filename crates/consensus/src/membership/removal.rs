@@ -40,7 +40,7 @@ pub enum RemovalBlocker {
         "node {being_removed} is still being removed, and its vote is needed until that is done; remove node {node} \
          afterwards, and keep both running meanwhile"
     )]
-    AnotherLeaves { node: u64, being_removed: u64 },
+    OtherRemovalRunning { node: u64, being_removed: u64 },
     #[error(
         "without node {node} there would be {voters} voters and a quorum of {quorum}, but only {healthy} \
          of them are reachable and have disk space; all writes would fail"
@@ -58,7 +58,7 @@ pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalB
         return Err(RemovalBlocker::LastVoter(node));
     }
     if let Some(being_removed) = voters.being_removed.first().copied().filter(|_| !force) {
-        return Err(RemovalBlocker::AnotherLeaves { node, being_removed });
+        return Err(RemovalBlocker::OtherRemovalRunning { node, being_removed });
     }
     let quorum = left / 2 + 1;
     let healthy = voters.healthy.iter().filter(|id| **id != node).count();
@@ -182,7 +182,7 @@ mod tests {
         group.being_removed.insert(4);
         assert_eq!(
             may_leave(&group, 3, false),
-            Err(RemovalBlocker::AnotherLeaves { node: 3, being_removed: 4 })
+            Err(RemovalBlocker::OtherRemovalRunning { node: 3, being_removed: 4 })
         );
         assert_eq!(may_leave(&group, 4, false), Ok(()), "repeating a removal is allowed");
         assert_eq!(may_leave(&group, 3, true), Ok(()));

@@ -97,8 +97,8 @@ impl Consensus {
     }
 
     /// For each node that has reported recently, the cluster versions that the node supports.
-    pub fn versions_lately(&self) -> BTreeMap<NodeId, Versions> {
-        if Mutant::RaiseAlone.is_planted() {
+    pub fn recent_versions(&self) -> BTreeMap<NodeId, Versions> {
+        if Mutant::RaiseUnchecked.is_injected() {
             let roll = self.published().state.nodes.clone();
             return roll.keys().map(|id| (*id, release::known())).collect();
         }
@@ -108,7 +108,7 @@ impl Consensus {
     }
 
     /// The recent reports, for the leader's status message.
-    pub(crate) fn known_to_tell(&self) -> Vec<wire::Known> {
+    pub(crate) fn versions_to_send(&self) -> Vec<wire::Known> {
         let all = self.versions().into_iter().filter(|(_, program)| program.silence <= LATELY);
         all.map(|(node, program)| wire::Known {
             node,
@@ -123,7 +123,7 @@ impl Consensus {
     /// Refuses a command that needs a later cluster version.
     /// The refusal names the nodes that prevent the cluster from moving to that version.
     pub(crate) fn check_version(&self, state: &State, command: &Command) -> Result<(), Refusal> {
-        if Mutant::SkipVersionGate.is_planted() || state.cluster.id.is_empty() {
+        if Mutant::SkipVersionGate.is_injected() || state.cluster.id.is_empty() {
             return Ok(());
         }
         let checked = version::check_supported(state, command).and_then(|()| version::check(state, command));

@@ -146,7 +146,7 @@ impl PendingResponses {
     }
 
     fn sent(&mut self, now: Instant) {
-        if self.count == 0 && !Mutant::SilenceFromAnswer.is_planted() {
+        if self.count == 0 && !Mutant::SilenceFromAnswer.is_injected() {
             self.since = now;
         }
         self.count += 1;

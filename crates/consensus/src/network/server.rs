@@ -35,7 +35,7 @@ const STALLED_FLUSH: Duration = Duration::from_secs(1);
 enum RequiredCaller {
     /// A node listed in State. When such a node forwards a client's request, it is trusted to name the client
     /// correctly.
-    Roll,
+    ListedNode,
     /// A node listed in State, or any Raft member.
     ///
     /// A node that was removed from State keeps its vote until its removal from Raft is committed. If the leader dies
@@ -115,12 +115,12 @@ impl PeerServer {
         if self.check_identity && !is_shown {
             return Err(Status::permission_denied("the certificate does not belong to the sending node"));
         }
-        let by_vote = by != RequiredCaller::Roll && !Mutant::DenyByRoll.is_planted();
+        let by_vote = by != RequiredCaller::ListedNode && !Mutant::DenyRemovedCandidate.is_injected();
         let leads = || {
             by == RequiredCaller::Leader && self.consensus.leadership().borrow().leader == Some(envelope.from)
         };
         let is_allowed =
-            self.is_on_roll(envelope.from) || by_vote && self.consensus.is_member(envelope.from) || leads();
+            self.is_member(envelope.from) || by_vote && self.consensus.is_member(envelope.from) || leads();
         match is_allowed {
             true => self.consensus.others().remind(envelope.receiver_held),
             false => Err(Status::permission_denied("the calling node was removed")),
@@ -135,7 +135,7 @@ impl PeerServer {
 
     /// Whether the replicated State lists `node`. Also returns true if the local copy of State is empty, or is too old
     /// to know that node id.
-    fn is_on_roll(&self, node: u64) -> bool {
+    fn is_member(&self, node: u64) -> bool {
         let state = &self.consensus.published().state;
         state.nodes.contains_key(&NodeId(node)) || state.nodes.is_empty() || state.next_node.0 <= node
     }
@@ -274,11 +274,12 @@ impl PeerService for PeerServer {
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let envelope = request.get_ref().envelope.as_ref();
-        let body = self.open(&request, envelope, RequiredCaller::Roll)?;
+        let body = self.open(&request, envelope, RequiredCaller::ListedNode)?;
         // An older release does not send its vote.
         let reported = envelope.zip(unpack(&body).ok());
-        let witness = reported.map(|(envelope, vote)| FollowerConfirmation { node: envelope.from, vote });
-        let index = self.consensus.read_index_for(witness).await.map_err(fatal)?;
+        let confirmation =
+            reported.map(|(envelope, vote)| FollowerConfirmation { node: envelope.from, vote });
+        let index = self.consensus.read_index_for(confirmation).await.map_err(fatal)?;
         let caller_held = self.held_by(envelope);
         Ok(Response::new(wire::ReadIndexResponse { index, caller_held }))
     }
@@ -287,7 +288,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeResponse>, Status> {
-        self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
+        self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::ListedNode)?;
         let proposals = request.into_inner().entries.into_iter().map(|bytes| async move {
             // An undecodable proposal is retried on its own, and does not fail the rest of the batch.
             let verdict = match proposal::decode(&bytes) {
@@ -305,7 +306,7 @@ impl PeerService for PeerServer {
     }
 
     async fn ask(&self, request: Request<wire::AskRequest>) -> Result<Response<wire::AskResponse>, Status> {
-        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::ListedNode)?;
         if !self.consensus.is_leader() {
             return Err(Status::unavailable("this node is not the leader"));
         }
@@ -330,16 +331,16 @@ impl PeerService for PeerServer {
         if let Some(at) = self.sent_at(&message) {
             let published = self.consensus.published();
             self.consensus.programs().merge_known(known, &published.state, at);
-            self.consensus.hear_differed(message.differed_age_ms, at);
+            self.consensus.receive_divergence_age(message.differed_age_ms, at);
             // The next two calls can stop this node permanently, so they are made only if the current leader sent the
             // status.
-            self.consensus.hear_compare(message.compare_index, message.odd_index);
-            self.consensus.hear_held(&message.held, message.committed_index);
+            self.consensus.receive_comparison(message.compare_index, message.odd_index);
+            self.consensus.receive_durable_indexes(&message.held, message.committed_index);
         }
         let own = self.consensus.compare().own();
         let known = crate::release::known();
         let disk = self.consensus.disk().health();
-        let whole = self.consensus.own_whole();
+        let whole = self.consensus.own_complete_index();
         Ok(Response::new(wire::LeadResponse {
             disk_full: disk.full,
             disk_slow: disk.slow,
@@ -362,7 +363,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::FetchArchiveRequest>,
     ) -> Result<Response<Self::FetchArchiveStream>, Status> {
-        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::ListedNode)?;
         let handler: Arc<dyn crate::PeerHandlers> = self.consensus.handlers();
         let found = handler.fetch_archive(body).await.map_err(fatal)?;
         let answers = found.into_iter().map(|body| Ok(wire::FetchArchiveResponse { body }));

@@ -16,7 +16,7 @@ pub(crate) async fn install(
     snapshot: SnapshotOf<C, SnapshotFile>,
 ) -> Result<SnapshotResponse<C>, RaftError<C>> {
     let last = snapshot.meta.last_log_id;
-    if let Some(last) = last.filter(|_| !Mutant::KeepLaterTail.is_planted()) {
+    if let Some(last) = last.filter(|_| !Mutant::KeepLaterTail.is_injected()) {
         raft.append_entries(beat(vote, Some(last), Some(last))).await?.ok();
         cut_later_tail(raft, vote, last).await?;
     }

@@ -230,7 +230,7 @@ impl Consensus {
     /// earlier attempt may still be waiting in the log, this method returns `Again`, and the caller retries. If an
     /// earlier attempt was applied, this method returns that attempt's result.
     fn refuse(&self, entry: &Entry, refusal: Refusal) -> LeaderDecision {
-        if Mutant::RefuseBlindly.is_planted() {
+        if Mutant::RefuseBlindly.is_injected() {
             return LeaderDecision::Refused(refusal);
         }
         let is_settled = self.leadership().borrow().commit_status().is_some();

@@ -44,11 +44,11 @@ impl Consensus {
     }
 
     /// The read index, if this node is the leader and the follower's confirmation completes a quorum.
-    pub(crate) async fn index_witnessed(&self, witness: FollowerConfirmation) -> Option<u64> {
+    pub(crate) async fn index_confirmed_by(&self, confirmation: FollowerConfirmation) -> Option<u64> {
         let lookup = self.raft().with_raft_state(move |state| {
             let (vote, group) = (state.vote_ref(), state.membership_state.effective());
-            let is_confirmed =
-                witness.confirms(vote, group.get_joint_config()) || Mutant::BelieveWitness.is_planted();
+            let is_confirmed = confirmation.confirms(vote, group.get_joint_config())
+                || Mutant::SkipQuorumCheck.is_injected();
             // Until an entry of its own term commits, a leader's commit index may not cover all acknowledged writes.
             let settled = state.cluster_committed().filter(|id| *id.committed_leader_id() == vote.leader_id);
             let leads = state.server_state == ServerState::Leader;

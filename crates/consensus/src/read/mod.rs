@@ -130,7 +130,9 @@ impl Consensus {
                         Err(_) => Err(Unavailable::NotCaughtUp { requested: revision }),
                     }
                 }
-                ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_planted() => Ok(self.view(None)),
+                ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_injected() => {
+                    Ok(self.view(None))
+                }
                 ReadConsistency::Linearizable => {
                     let linearize = self.linearize();
                     time::timeout_at(deadline, linearize).await.map_err(|_| Unavailable::NoLeader)?;
@@ -153,7 +155,7 @@ impl Consensus {
 
     /// The upper bound on the staleness of a view that was taken earlier.
     pub fn age_of(&self, view: &PublishedState) -> Option<Duration> {
-        if Mutant::UnderstateAge.is_planted() {
+        if Mutant::UnderstateAge.is_injected() {
             return Some(Duration::ZERO);
         }
         // The leader's current commit status gives a bound only if the view includes that commit index. Otherwise the
@@ -176,7 +178,7 @@ impl Consensus {
     async fn linearize(&self) {
         loop {
             if let Some(index) = self.read_queue().index().await {
-                if !Mutant::ReadBeforeApplied.is_planted() {
+                if !Mutant::ReadBeforeApplied.is_injected() {
                     self.wait_for_index(index).await;
                 }
                 return;
@@ -215,10 +217,10 @@ impl Consensus {
     /// Otherwise the request waits for the leader's next round.
     pub(crate) async fn read_index_for(
         &self,
-        witness: Option<FollowerConfirmation>,
+        confirmation: Option<FollowerConfirmation>,
     ) -> Result<u64, Unavailable> {
-        if let Some(witness) = witness
-            && let Some(index) = self.index_witnessed(witness).await
+        if let Some(confirmation) = confirmation
+            && let Some(index) = self.index_confirmed_by(confirmation).await
         {
             return Ok(index);
         }

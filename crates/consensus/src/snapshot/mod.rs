@@ -36,7 +36,7 @@ use super::types::SnapshotMeta;
 use crate::damage::{DamageList, DataDirPart};
 use body::BodyError;
 use layout::{SUM_BYTES, damaged, is_damage};
-use prune::{Readers, take_away};
+use prune::{Readers, delete_unread};
 use read::{check_sum, meta_of, sum_of};
 use reeve_storage::envelope::EnvelopeKey;
 
@@ -150,7 +150,7 @@ impl SnapshotStore {
     /// evidence and records that a new snapshot must be written.
     fn give_up(&self, path: &Path, why: io::Error) -> io::Error {
         if is_damage(&why) {
-            self.owe();
+            self.mark_overdue();
             if let Err(error) = self.keep_evidence(path, &why) {
                 warn!(%error, "cannot keep a damaged snapshot as evidence");
             }
@@ -159,7 +159,7 @@ impl SnapshotStore {
     }
 
     /// Records that a snapshot is overdue, so that the node tries again to write one.
-    pub(crate) fn owe(&self) {
+    pub(crate) fn mark_overdue(&self) {
         self.owed.store(true, Ordering::Relaxed);
     }
 
@@ -215,7 +215,7 @@ impl SnapshotStore {
 
     fn set_aside(&self, path: &Path, why: &io::Error) -> io::Result<()> {
         self.keep_evidence(path, why)?;
-        self.let_go(path)
+        self.remove_damaged(path)
     }
 
     /// Reports a damaged snapshot, and creates a hard link to keep the file as evidence. The file also keeps its
@@ -237,7 +237,7 @@ impl SnapshotStore {
     }
 
     /// Removes a damaged snapshot, unless a new file has already replaced it.
-    pub(crate) fn let_go(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove_damaged(&self, path: &Path) -> io::Result<()> {
         if is_same(path, &evidence_of(path))? {
             fs::remove_file(path)?;
         }
@@ -330,7 +330,7 @@ impl SnapshotStore {
     /// Whether any snapshot is being read.
     #[cfg(test)]
     pub(crate) fn is_read(&self) -> bool {
-        self.readers.are_there()
+        self.readers.exist()
     }
 
     fn files(&self) -> io::Result<Vec<PathBuf>> {
@@ -369,7 +369,7 @@ fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {
-    match take_away(path) {
+    match delete_unread(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done,
     }

@@ -54,7 +54,7 @@ impl Readers {
     }
 
     #[cfg(test)]
-    pub(super) fn are_there(&self) -> bool {
+    pub(super) fn exist(&self) -> bool {
         !self.0.lock().is_empty()
     }
 
@@ -119,7 +119,7 @@ impl SnapshotStore {
 }
 
 /// Deletes a file that has no readers.
-pub(super) fn take_away(path: &Path) -> io::Result<()> {
+pub(super) fn delete_unread(path: &Path) -> io::Result<()> {
     take_name(path)?.into_iter().for_each(free);
     Ok(())
 }

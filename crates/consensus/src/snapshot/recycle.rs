@@ -39,7 +39,7 @@ impl SnapshotStore {
 }
 
 /// Truncates a file at its current position, since a recycled file may be longer than the new snapshot.
-pub(super) fn end_here(mut file: &File) -> io::Result<()> {
+pub(super) fn truncate_here(mut file: &File) -> io::Result<()> {
     let end = file.stream_position()?;
     if file.metadata()?.len() > end {
         file.set_len(end)?;

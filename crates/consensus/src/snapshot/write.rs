@@ -11,9 +11,9 @@ use reeve_domain::State;
 use reeve_storage::envelope::EnvelopeKey;
 
 use super::layout::{BLOCK_BYTES_MAX, FORMAT, Header, MAGIC};
-use super::recycle::end_here;
+use super::recycle::truncate_here;
 use super::{Draft, SnapshotFile, SnapshotStore, body};
-use crate::threads::give_way;
+use crate::threads::yield_cpu;
 use crate::types::SnapshotMeta;
 
 /// The writer syncs and pauses after this many bytes. A larger write would delay the flushes of the Raft log, which is
@@ -54,7 +54,7 @@ struct YieldingWriter<W>(W);
 impl<W: Write> Write for YieldingWriter<W> {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
         self.0.write_all(piece)?;
-        give_way();
+        yield_cpu();
         Ok(piece.len())
     }
 
@@ -131,7 +131,7 @@ impl Writer {
         let sum = self.out.sum.clone().finish();
         self.out.to.write_all(sum.as_ref())?;
         self.out.to.flush()?;
-        end_here(self.out.to.get_ref())?;
+        truncate_here(self.out.to.get_ref())?;
         self.out.to.get_ref().sync_all()?;
         Ok(SnapshotFile { path: self.draft.0.clone(), _draft: Some(Arc::new(self.draft)) })
     }

@@ -132,7 +132,7 @@ impl DivergenceCheck {
         let work = move || {
             threads::step_back();
             for (index, state) in waiting {
-                let hash = state.hash_in_pieces(threads::give_way);
+                let hash = state.hash_in_pieces(threads::yield_cpu);
                 let Some(inner) = inner.upgrade() else { return };
                 *inner.own.lock() = Some(StateHash { index, hash });
             }
@@ -187,12 +187,12 @@ impl DivergenceCheck {
     }
 
     /// Stops this node permanently, because its State differs from the majority's.
-    pub(crate) fn condemn(&self, index: u64) {
+    pub(crate) fn stop_permanently(&self, index: u64) {
         let own = self.own().map(|mark| hex(&mark.hash)).unwrap_or_default();
         let why = format!(
             "this node's state differs from the others' at log entry {index} (its hash here is {own}); {REJOIN}"
         );
-        condemn(&self.0.folder, &self.0.fatal, DataDirFault::Strayed(index), &why);
+        stop_permanently(&self.0.folder, &self.0.fatal, DataDirFault::Strayed(index), &why);
     }
 }
 
@@ -203,7 +203,7 @@ impl DataDirFault {
 }
 
 /// Stops this node permanently. Writes a marker file that prevents a restart on this data directory, then exits.
-pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
+pub(crate) fn stop_permanently(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
     let text = serde_json::json!({ "flaw": flaw, "why": why, "crc32c": flaw.sum() }).to_string();
     if let Err(error) = files::write(&folder.join(CONDEMNED), text.as_bytes()) {
         tracing::error!(%error, "cannot write the marker that keeps this diverged node from restarting");
@@ -248,9 +248,9 @@ impl Consensus {
 
     /// Handles two fields of the leader's status. `wanted` is the index at which to hash the State. `odd_at` is the
     /// index at which this node diverged, or 0 if the leader found no divergence on this node.
-    pub(crate) fn hear_compare(&self, wanted: u64, odd_at: u64) {
+    pub(crate) fn receive_comparison(&self, wanted: u64, odd_at: u64) {
         if odd_at > 0 {
-            return self.compare().condemn(odd_at);
+            return self.compare().stop_permanently(odd_at);
         }
         if wanted != self.compare().wanted() {
             self.want(wanted);
@@ -259,7 +259,7 @@ impl Consensus {
 
     /// Records when the last divergence was found, according to the leader's status.
     /// The divergence was found `age_ms` before `sent_at`, the time when the leader sent the status.
-    pub(crate) fn hear_differed(&self, age_ms: Option<u64>, sent_at: Instant) {
+    pub(crate) fn receive_divergence_age(&self, age_ms: Option<u64>, sent_at: Instant) {
         let at = age_ms.and_then(|ms| sent_at.checked_sub(Duration::from_millis(ms)));
         if let Some(at) = at {
             self.compare().note_differed(at);
@@ -319,10 +319,10 @@ impl Consensus {
                 );
                 if nodes.contains(&self.node_id()) {
                     // Report the divergence to the peers before this leader stops.
-                    self.tell_once();
+                    self.send_status();
                     let is_delivered = || self.compare().0.is_delivered.load(Ordering::Relaxed);
                     self.until(DELIVERY_TIMEOUT, is_delivered).await;
-                    return self.compare().condemn(index);
+                    return self.compare().stop_permanently(index);
                 }
                 let odd = nodes.into_iter().map(|node| (node, index)).collect();
                 *self.compare().0.odd.lock() = odd;

@@ -149,13 +149,13 @@ impl StateMachine {
     /// Applies one command. An undecodable entry stops the node, because skipping it would make the State diverge.
     fn run(&mut self, index: u64, bytes: &[u8]) -> io::Result<Applied> {
         let mut entry = decode(index, bytes).map_err(|why| self.stop(why))?;
-        if Mutant::ForgetRequest.is_planted() {
+        if Mutant::ForgetRequest.is_injected() {
             entry.request = None;
         }
         // Catch panics, because openraft does not notice when its worker panics. The node would stay leader but never
         // respond.
         let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut self.state, &entry)));
-        if Mutant::StrayState.is_planted() && index == 30 {
+        if Mutant::StrayState.is_injected() && index == 30 {
             self.state.cluster.id.push('?');
         }
         self.settled.extend(self.under_way.hash_if_any(&entry));
@@ -208,7 +208,7 @@ impl RaftStateMachine<C> for StateMachine {
             let index = entry.log_id.index;
             let committed = match entry.payload {
                 EntryPayload::Blank => {
-                    if Mutant::ReuseRevision.is_planted() {
+                    if Mutant::ReuseRevision.is_injected() {
                         self.state.revision.0 = self.state.revision.0.saturating_sub(1);
                     }
                     self.nothing()
@@ -246,7 +246,7 @@ impl RaftStateMachine<C> for StateMachine {
         // Skip the snapshot on a full disk, unless `force` is set. openraft sets `force` at startup, and would panic
         // if that call returned `None`. If the forced snapshot fails, it is retried later.
         if !force && self.disk.as_ref().is_some_and(|disk| disk.health().full) {
-            self.store.owe();
+            self.store.mark_overdue();
             return None;
         }
         Some(self.get_snapshot_builder().await)
@@ -254,7 +254,7 @@ impl RaftStateMachine<C> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let mut state = self.state.clone();
-        if Mutant::ShortSnapshot.is_planted() {
+        if Mutant::ShortSnapshot.is_injected() {
             let end = state.regions.get_max().map(|(name, _)| name.clone());
             end.and_then(|name| state.regions.remove(&name));
         }
@@ -303,7 +303,7 @@ impl RaftStateMachine<C> for StateMachine {
             // This error need not stop the node, because it can write a new snapshot from the State in memory.
             Err(error) => {
                 tracing::warn!(%error, "the newest snapshot cannot be sent; a new one will be written");
-                self.store.owe();
+                self.store.mark_overdue();
                 let (meta, snapshot) = self.store.none();
                 Ok(Some(openraft::Snapshot { meta, snapshot }))
             }
@@ -355,7 +355,7 @@ impl RaftSnapshotBuilder<C> for SnapshotBuilder {
         match self.write().await {
             Err(error) if !files::has_failed(&error) => {
                 tracing::warn!(%error, "cannot create a snapshot; retrying");
-                self.store.owe();
+                self.store.mark_overdue();
                 let (meta, snapshot) = self.store.none();
                 Ok(openraft::Snapshot { meta, snapshot })
             }
@@ -373,11 +373,11 @@ impl SnapshotBuilder {
         let state = self.state.take();
         let state = state.ok_or_else(|| io::Error::other("this snapshot was written before"))?;
         let (meta, store, sink) = (self.meta.clone(), self.store.clone(), self.sink.clone());
-        let (is_behind, fatal) = (Mutant::ArchiveBehind.is_planted(), self.fatal.clone());
+        let (is_behind, fatal) = (Mutant::ArchiveBehind.is_injected(), self.fatal.clone());
         let written = runtime::in_background(move || {
             let revision = state.revision;
             let make_durable = || match sink.make_durable(revision) {
-                Err(NotDurable::Yet(error)) => Err(error),
+                Err(NotDurable::Retryable(error)) => Err(error),
                 Err(NotDurable::Ever(error)) => {
                     fatal.raise_for("the archive cannot be flushed", &error);
                     Err(error)

@@ -89,7 +89,7 @@ pub(super) fn spawn(
         inbox,
         batch: Vec::new(),
         flush_failed: None,
-        is_whole_before_flush: Mutant::WholeBeforeFlush.is_planted(),
+        is_whole_before_flush: Mutant::CompleteBeforeFlush.is_injected(),
     };
     let thread = thread::Builder::new().name("archive".to_owned());
     let running = thread.spawn(move || work(worker)).map_err(ArchiveError::disk("starting a thread"))?;

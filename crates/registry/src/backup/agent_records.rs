@@ -100,7 +100,7 @@ fn hear(
 /// Returns the statement in a record, if a node of this cluster signed the record. Fails if that node had already been
 /// removed at the statement's revision.
 fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
-    if Mutant::RestoreTakesUnsigned.is_planted() {
+    if Mutant::RestoreTakesUnsigned.is_injected() {
         return read(signed).map_err(|error| error.to_string());
     }
     let (statement, node) = verifier.open_stored(signed).map_err(|error: Error| error.to_string())?;

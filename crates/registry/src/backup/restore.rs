@@ -232,7 +232,7 @@ fn restore_state(
     let now = time::now();
     let mut restored =
         domain_restore::restore(state, now, command).map_err(|error| BackupError::Odd(error.to_string()))?;
-    if Mutant::RestoreWithoutBump.is_planted() {
+    if Mutant::RestoreWithoutBump.is_injected() {
         (state.revision, state.revision_bumps) = (before.next(), revision_bumps);
         restored.applied.revision = state.revision;
         restored.verdicts.clear();

@@ -30,7 +30,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
 /// same reason is not logged in every round.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     let published = node.consensus.published();
-    let command = match plan(&published.state, &node.consensus.versions_lately()) {
+    let command = match plan(&published.state, &node.consensus.recent_versions()) {
         VersionDecision::Current => return,
         VersionDecision::Wait(reason) if waits.as_ref() == Some(&reason) => return,
         VersionDecision::Wait(reason) => {

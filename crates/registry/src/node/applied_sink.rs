@@ -46,7 +46,7 @@ impl AppliedSink for ChangeSink {
         let flushed = self.archive.flush_durable();
         flushed.map_err(|error| match error.is_for_good() {
             true => NotDurable::Ever(error.into()),
-            false => NotDurable::Yet(error.into()),
+            false => NotDurable::Retryable(error.into()),
         })
     }
 

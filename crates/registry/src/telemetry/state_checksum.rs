@@ -48,6 +48,6 @@ pub(super) async fn run(node: NodeContext) {
 /// The first 48 bits of the State's hash. The hash is truncated because a Prometheus sample is an `f64`, which
 /// represents integers exactly only up to 53 bits.
 fn of(published: &Arc<PublishedState>) -> i64 {
-    let hash = published.state.hash_in_pieces(threads::give_way);
+    let hash = published.state.hash_in_pieces(threads::yield_cpu);
     hash[..6].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte))
 }

@@ -63,7 +63,7 @@ impl WatchHub {
         let mut last = None;
         let mut window = self.window.write();
         for (revision, mut events) in changes {
-            if Mutant::WatchGap.is_planted() && revision.0.is_multiple_of(7) {
+            if Mutant::WatchGap.is_injected() && revision.0.is_multiple_of(7) {
                 events = Arc::default();
             }
             if window.push(Batch::new(revision, events)) {

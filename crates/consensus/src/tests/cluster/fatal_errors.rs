@@ -71,7 +71,7 @@ async fn a_snapshot_is_retried_unless_the_archive_failed_permanently() {
     let full = || io::Error::from(io::ErrorKind::StorageFull);
     let failed = || io::Error::from_raw_os_error(5);
     let cases = [
-        (NotDurable::Yet(full()), false, false),
+        (NotDurable::Retryable(full()), false, false),
         (NotDurable::Ever(full()), false, true),
         (NotDurable::Ever(failed()), true, true),
     ];

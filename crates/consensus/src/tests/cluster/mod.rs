@@ -229,7 +229,7 @@ impl Cluster {
         let mut cluster = Cluster::founded_at(snapshot_entries, gate).await;
         for id in [2, 3] {
             cluster.start(id).await;
-            cluster.put_on_the_roll(id).await;
+            cluster.add_to_members(id).await;
         }
         for id in 1..=3 {
             cluster
@@ -247,7 +247,7 @@ impl Cluster {
         cluster
     }
 
-    pub(super) async fn put_on_the_roll(&mut self, id: u64) {
+    pub(super) async fn add_to_members(&mut self, id: u64) {
         use reeve_domain::access::principal::{JoinKind, MintToken, NodeAddresses, RedeemToken};
         let token = reeve_domain::ids::TokenId::parse(&format!("{id:012x}")).unwrap();
         let mint = Command::MintToken(MintToken {

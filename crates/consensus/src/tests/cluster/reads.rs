@@ -81,10 +81,14 @@ async fn with_three_voters_a_follower_read_needs_no_heartbeat_round() {
     let vote = follower.vote().await.unwrap();
     let turned = Vote::new(vote.leader_id.term + 1, other);
     for (node, vote) in [(other, turned), (4, vote), (id, vote)] {
-        assert_eq!(leader.index_witnessed(FollowerConfirmation { node, vote }).await, None, "{node} {vote}");
+        assert_eq!(
+            leader.index_confirmed_by(FollowerConfirmation { node, vote }).await,
+            None,
+            "{node} {vote}"
+        );
     }
-    let witness = FollowerConfirmation { node: id, vote };
-    assert_eq!(follower.index_witnessed(witness).await, None, "only the leader gives a read index");
+    let confirmation = FollowerConfirmation { node: id, vote };
+    assert_eq!(follower.index_confirmed_by(confirmation).await, None, "only the leader gives a read index");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

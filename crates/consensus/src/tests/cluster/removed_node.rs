@@ -34,7 +34,7 @@ async fn asks_for_a_vote(client: &mut Client) -> Result<(), Status> {
 async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     let mut cluster = Cluster::founded(1_000).await;
     cluster.start(REMOVED).await;
-    cluster.put_on_the_roll(REMOVED).await;
+    cluster.add_to_members(REMOVED).await;
     let is_of = |voters: usize| {
         move |node: &crate::Consensus| {
             let group = node.group();

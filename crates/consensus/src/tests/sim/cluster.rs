@@ -304,17 +304,17 @@ impl SimCluster {
     }
 
     /// Reserves the exclusive right to remove a node. Returns false if a removal is already in progress.
-    pub fn lock_roll(&self) -> bool {
+    pub fn lock_removals(&self) -> bool {
         let nodes = self.0.nodes.lock();
         let is_free = nodes.values().all(|node| node.is_gone || !node.is_being_removed);
         is_free && !self.0.locked.swap(true, Ordering::Relaxed)
     }
 
-    pub fn is_roll_locked(&self) -> bool {
+    pub fn are_removals_locked(&self) -> bool {
         self.0.locked.load(Ordering::Relaxed)
     }
 
-    pub fn unlock_roll(&self) {
+    pub fn unlock_removals(&self) {
         self.0.locked.store(false, Ordering::Relaxed);
     }
 

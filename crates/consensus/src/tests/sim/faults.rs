@@ -307,7 +307,7 @@ async fn crash_in_removal(world: &SimCluster) {
     let Some(leader) = world.leader() else { return };
     let others: Vec<u64> = all.into_iter().filter(|node| *node != leader).collect();
     let Some(gone) = pick(&others) else { return };
-    if !world.lock_roll() {
+    if !world.lock_removals() {
         return;
     }
     if membership::remove_node(world, gone).await {
@@ -323,7 +323,7 @@ async fn crash_in_removal(world: &SimCluster) {
         world.keep_away(leader, false);
         world.start(leader).await;
     }
-    world.unlock_roll();
+    world.unlock_removals();
 }
 
 async fn pause(node: Option<u64>, long: Duration) {

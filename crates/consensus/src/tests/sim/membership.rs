@@ -128,7 +128,7 @@ pub async fn enter_joint(world: &SimCluster) {
 
 /// Removes a node from State. Stops the node a while later, once the other nodes no longer need its vote.
 pub async fn remove(world: &SimCluster, node: Option<u64>) {
-    let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
+    let Some(node) = node.filter(|_| !world.are_removals_locked()) else {
         return;
     };
     if remove_node(world, node).await {

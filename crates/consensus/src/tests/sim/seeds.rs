@@ -153,7 +153,7 @@ mod long {
 
     #[test]
     fn the_simulation_catches_a_learner_that_waits_forever_for_a_complete_archive() {
-        is_found(Mutant::WaitForWhole, None, &[LoseArchives, Snapshot, Join]);
+        is_found(Mutant::WaitForCompleteArchive, None, &[LoseArchives, Snapshot, Join]);
     }
 
     #[test]
@@ -168,6 +168,6 @@ mod long {
 
     #[test]
     fn the_simulation_catches_nodes_that_reject_a_voter_before_its_removal_commits() {
-        is_found(Mutant::DenyByRoll, None, &[CrashInRemoval]);
+        is_found(Mutant::DenyRemovedCandidate, None, &[CrashInRemoval]);
     }
 }

@@ -210,7 +210,7 @@ fn each_bit_flipped_in_a_small_file_is_harmless_or_reported() {
     };
     each_bit(&condemned, stays_away);
     let flaw = DataDirFault::RolledBack(4_567);
-    divergence::condemn(path, &Fatal::new(|_| {}), flaw, "it was put back");
+    divergence::stop_permanently(path, &Fatal::new(|_| {}), flaw, "it was put back");
     each_bit(&condemned, || Ok(divergence::rolled_back_from(path)? == Some(4_567)));
 }
 
@@ -235,7 +235,7 @@ fn a_scrub_locates_a_flip_in_any_byte_of_a_snapshot_and_sets_the_file_aside() {
             read > 0 && newest.exists() && aside.exists(),
             "the damaged snapshot stays until it is replaced"
         );
-        store.let_go(&newest).unwrap();
+        store.remove_damaged(&newest).unwrap();
         assert!(!newest.exists() && aside.exists(), "byte {at}");
         let message = store.damages().locations().join("\n");
         assert!(message.contains("snapshot-00000000000000000020") && message.contains("byte"), "{message}");

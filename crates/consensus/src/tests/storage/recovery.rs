@@ -248,7 +248,7 @@ fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     assert!(Consensus::check_folder(folder.path(), "test", 3).is_err(), "the node must not start again");
     assert_eq!(taken().unwrap(), Some(50));
 
-    divergence::condemn(folder.path(), &fatal, DataDirFault::Strayed(50), "it diverged");
+    divergence::stop_permanently(folder.path(), &fatal, DataDirFault::Strayed(50), "it diverged");
     let refused = taken().unwrap_err().to_string();
     assert!(refused.contains("it diverged"), "{refused}");
     let by_a_program_of_before = r#"{"index":7,"hash":"00","why":"its State differs"}"#;

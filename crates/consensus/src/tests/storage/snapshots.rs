@@ -148,7 +148,7 @@ fn only_the_newest_damaged_snapshots_are_kept() {
         for _ in 0..2 {
             assert_eq!(store.check(|_| Ok(())).unwrap(), std::slice::from_ref(&path));
         }
-        store.let_go(&path).unwrap();
+        store.remove_damaged(&path).unwrap();
     }
     let mut kept: Vec<_> = walk(folder.path())
         .into_iter()
@@ -157,9 +157,9 @@ fn only_the_newest_damaged_snapshots_are_kept() {
     kept.sort();
     let name = |index| format!("snapshot-{index:020}.damaged");
     assert_eq!(kept, [name(4), name(5)]);
-    // If a new snapshot has the same name as a damaged snapshot, `let_go` does not remove the new file.
+    // If a new snapshot has the same name as a damaged snapshot, `remove_damaged` does not remove the new file.
     let path = snapshot_at(&store, 5);
-    store.let_go(&path).unwrap();
+    store.remove_damaged(&path).unwrap();
     assert!(path.exists());
 }
 

@@ -107,7 +107,7 @@ pub(crate) async fn admission_middleware(
         Ok((call, mut permit)) => {
             let review = call.review.clone();
             request.extensions_mut().insert(call);
-            if Mutant::HeavyCalls.is_planted() {
+            if Mutant::HeavyCalls.is_injected() {
                 std::thread::sleep(HEAVY);
             }
             let response = serve(&ctx, rpc, permit.limit_body(request), next).await;

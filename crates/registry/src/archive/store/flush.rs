@@ -41,7 +41,7 @@ impl Store {
         file: &File,
     ) -> Result<(), ArchiveError> {
         sync(file).map_err(|error| {
-            if Mutant::SyncAgain.is_planted() {
+            if Mutant::SyncAgain.is_injected() {
                 return ArchiveError::disk("syncing the store")(error);
             }
             files::forget_cached(file);

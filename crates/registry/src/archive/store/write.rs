@@ -95,7 +95,7 @@ impl Store {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
             self.reserve_space()?;
-            if Mutant::KnownBeforePages.is_planted() {
+            if Mutant::KnownBeforePages.is_injected() {
                 self.keep(&owed.known)?;
             }
             let mut written = INDEXED_BYTES;

@@ -14,7 +14,7 @@ use super::{ChangeGenerator, TIMEOUT, after_a_kill, follow, open, operation, wri
 use crate::archive::worker::{Job, JobSender};
 use crate::archive::{Archive, ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
-use reeve_consensus::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::simulated::INJECTED;
 
 /// Backfills a new archive, and simulates a crash as soon as the archive reports that it is complete. Returns the last
 /// flushed revision, and the gap that the archive has after the crash.
@@ -43,9 +43,9 @@ fn an_archive_is_complete_only_after_fetched_changes_are_flushed() {
 
 #[test]
 fn the_mutant_that_reports_complete_before_flushing_is_caught() {
-    PLANTED.set(Some(Mutant::WholeBeforeFlush));
+    INJECTED.set(Some(Mutant::CompleteBeforeFlush));
     let found = when_it_says_whole();
-    PLANTED.set(None);
+    INJECTED.set(None);
     assert_eq!(found, (0, Some((Revision(1), Revision(40)))));
 }
 

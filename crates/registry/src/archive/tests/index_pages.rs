@@ -14,7 +14,7 @@ use crate::archive::coverage::{Coverage, StoredCoverage};
 use crate::archive::store::Store;
 use crate::archive::{Archive, Change};
 use reeve_consensus::mutant::Mutant;
-use reeve_consensus::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::simulated::INJECTED;
 
 /// Whether all records are found, and a check has nothing to repair.
 fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
@@ -117,8 +117,8 @@ fn pages_are_stored_before_the_coverage_that_includes_them() {
 
 #[test]
 fn the_mutant_that_stores_coverage_before_pages_is_caught() {
-    PLANTED.set(Some(Mutant::KnownBeforePages));
+    INJECTED.set(Some(Mutant::KnownBeforePages));
     let [_, early] = reported_and_too_early();
-    PLANTED.set(None);
+    INJECTED.set(None);
     assert!(early > 0);
 }

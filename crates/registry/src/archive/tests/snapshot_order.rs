@@ -21,7 +21,7 @@ use crate::node::applied_sink::ChangeSink;
 use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::mutant::Mutant;
-use reeve_consensus::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::simulated::INJECTED;
 use reeve_consensus::test_support::StandaloneStateMachine;
 
 /// A node's archive and state machine, opened from a folder.
@@ -131,9 +131,9 @@ async fn the_archive_is_flushed_before_a_snapshot_is_saved() {
 
 #[tokio::test]
 async fn the_mutant_that_snapshots_before_flushing_the_archive_is_caught() {
-    PLANTED.set(Some(Mutant::ArchiveBehind));
+    INJECTED.set(Some(Mutant::ArchiveBehind));
     let missing = missing_after_a_cut().await;
-    PLANTED.set(None);
+    INJECTED.set(None);
     let (_, to) = missing.expect("the mutant left no gap in the archive");
     assert!(to > Revision(10), "{to:?}");
 }

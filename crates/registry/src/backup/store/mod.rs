@@ -213,7 +213,7 @@ impl BackupStore {
                 return Err(error);
             }
         };
-        if Mutant::MarkUnread.is_planted() {
+        if Mutant::MarkUnread.is_injected() {
             return Ok(VerifyReport {
                 bytes: 0,
                 blocks: 0,
@@ -236,7 +236,7 @@ impl BackupStore {
     /// Creates a slot's completion marker. Returns false if the slot is already marked for another backup.
     async fn mark(&self, slot: Slot, mark: &CompletionMarker) -> Result<bool, BackupStoreError> {
         let bytes = serde_json::to_vec(mark).map_err(|error| BackupStoreError::Ended(error.to_string()))?;
-        let mode = match Mutant::OverwriteMark.is_planted() {
+        let mode = match Mutant::OverwriteMark.is_injected() {
             true => PutMode::Overwrite,
             false => PutMode::Create,
         };

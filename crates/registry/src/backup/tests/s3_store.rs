@@ -276,10 +276,10 @@ async fn only_one_of_two_concurrent_backups_is_kept() {
     let names = server.objects("reeve").unwrap();
     assert_eq!(names.len(), 8, "{names:?}");
 
-    simulated::PLANTED.set(Some(Mutant::OverwriteMark));
+    simulated::INJECTED.set(Some(Mutant::OverwriteMark));
     let slot = FIRST + 600_000;
     let (one, two) = tokio::join!(keep(&one, slot, 1, false), keep(&two, slot, 2, false));
-    simulated::PLANTED.set(None);
+    simulated::INJECTED.set(None);
     let kept = [one.unwrap(), two.unwrap()];
     assert!(!kept.contains(&SlotOutcome::Theirs), "the injected bug had no effect: {kept:?}");
 }
@@ -367,9 +367,9 @@ async fn a_backup_that_reads_back_damaged_is_not_marked() {
     assert_eq!(newest(&store).await, None);
     assert!(server.objects("reeve").unwrap().is_empty());
 
-    simulated::PLANTED.set(Some(Mutant::MarkUnread));
+    simulated::INJECTED.set(Some(Mutant::MarkUnread));
     let kept = keep(&store, FIRST, 1, false).await;
-    simulated::PLANTED.set(None);
+    simulated::INJECTED.set(None);
     assert!(kept.is_ok(), "the injected bug had no effect: {kept:?}");
 }
 

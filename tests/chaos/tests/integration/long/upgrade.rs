@@ -207,7 +207,7 @@ async fn check_catches_injected_bug_that_serves_stale_reads() -> Result<()> {
 /// version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()> {
-    let fleet = old().node_env("REEVE_MUTANT", "raise_alone").start().await?;
+    let fleet = old().node_env("REEVE_MUTANT", "raise_unchecked").start().await?;
     let (is_over, old_left) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(2)));
     let mut watching = watch(&fleet, &old_left, &is_over);
     change(&fleet, 1, NEW).await?;

@@ -50,7 +50,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     ensure!(again.contains("already exists"), "{again}");
     ensure!(made["revision"].as_u64() > Some(seen), "the revision is not above {seen}: {made}");
     ensure!(made["cluster_id"] != made["from_cluster_id"], "{made}");
-    let mutant = [("REEVE_MUTANT", "restore_without_leap")];
+    let mutant = [("REEVE_MUTANT", "restore_without_bump")];
     let odd = [vec![file.clone()], target_for("odd").owned()].concat();
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster snapshot restore", &odd)?;
     ensure!(

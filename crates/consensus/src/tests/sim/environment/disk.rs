@@ -132,7 +132,7 @@ impl Disk {
             }
         });
         for op in ops.into_iter().take(kept) {
-            let is_forgotten = matches!(op, Op::Vote(_)) && Mutant::ForgetVote.is_planted();
+            let is_forgotten = matches!(op, Op::Vote(_)) && Mutant::ForgetVote.is_injected();
             if !is_forgotten {
                 state.durable.carry_out(op);
             }
@@ -276,7 +276,7 @@ impl RaftLogStorage<C> for MemoryLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        if Mutant::ForgetVote.is_planted() {
+        if Mutant::ForgetVote.is_injected() {
             self.disk.0.lock().write(Op::Vote(*vote));
             return Ok(());
         }
@@ -299,7 +299,7 @@ impl RaftLogStorage<C> for MemoryLog {
         I: IntoIterator<Item = Entry> + openraft::OptionalSend,
         I::IntoIter: openraft::OptionalSend,
     {
-        let is_hasty = Mutant::AnswerBeforeFlush.is_planted();
+        let is_hasty = Mutant::AnswerBeforeFlush.is_injected();
         let (sender, _) = oneshot::channel();
         {
             let mut state = self.disk.0.lock();

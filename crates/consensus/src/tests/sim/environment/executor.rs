@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::mutant::Mutant;
-use crate::mutant::simulated::PLANTED;
+use crate::mutant::simulated::INJECTED;
 use crate::tests::sim::history::History;
 use crate::tests::sim::rng::SimRng;
 
@@ -197,9 +197,9 @@ impl Executor {
             let Some(future) = task.future.take() else { return };
             (task.waker.clone(), future)
         };
-        PLANTED.set(self.planted());
+        INJECTED.set(self.planted());
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
-        PLANTED.set(None);
+        INJECTED.set(None);
         let mut inner = self.inner.lock();
         inner.current = WORLD;
         match (polled, inner.tasks.get_mut(&id)) {

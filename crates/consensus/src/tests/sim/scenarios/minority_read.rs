@@ -42,7 +42,7 @@ fn two_nodes_out_of_five_cannot_serve_a_linearizable_read() {
 
 #[test]
 fn the_scenario_catches_a_leader_that_treats_any_follower_as_a_quorum() {
-    let planted = Some((Mutant::BelieveWitness, None));
+    let planted = Some((Mutant::SkipQuorumCheck, None));
     let wrong = scene(1, planted, || FIVE, a_minority_reads).wrong.unwrap_or_default();
     assert!(wrong.contains(SERVED), "{wrong:?}");
 }

@@ -295,7 +295,7 @@ fn voter(nodes: &[NodeStatus], id: u64) -> Result<u64, Status> {
 fn stays(why: RemovalBlocker) -> Status {
     let reason = match why {
         RemovalBlocker::LastVoter(_) => Reason::WrongState,
-        RemovalBlocker::NoQuorum { .. } | RemovalBlocker::AnotherLeaves { .. } => Reason::QuorumAtRisk,
+        RemovalBlocker::NoQuorum { .. } | RemovalBlocker::OtherRemovalRunning { .. } => Reason::QuorumAtRisk,
     };
     error::status(reason, why.to_string(), &[])
 }

@@ -360,7 +360,7 @@ impl Watcher {
         // stream's own revision (`cursor`) and staleness, not the State's.
         let age = marks.age(cursor, view, Instant::now());
         let mut freshness = self.ctx.freshness(cursor, age);
-        if Mutant::BookmarkAhead.is_planted() {
+        if Mutant::BookmarkAhead.is_injected() {
             freshness.revision += 5;
         }
         Ok(watch_response::Event::Bookmark(watch_response::Bookmark { freshness: Some(freshness) }))

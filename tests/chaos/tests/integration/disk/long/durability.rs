@@ -248,7 +248,7 @@ async fn restoring_an_old_copy_of_a_nodes_folder_loses_no_acknowledged_write() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_trusts_a_restored_folder() -> Result<()> {
-    let planted = registry().node_env("REEVE_MUTANT", "believe_folder");
+    let planted = registry().node_env("REEVE_MUTANT", "ignore_rollback");
     let noticed = restore_an_old_copy_of_a_folder(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
     ensure!(noticed.as_ref().is_some_and(|message| message.contains("is gone")), "{noticed:?}");

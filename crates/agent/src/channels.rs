@@ -47,7 +47,7 @@ pub struct PushedChannels {
     cache: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Cached>>>>,
     newest: Mutex<HashMap<String, u32>>,
     /// When the registry was last asked for `newest`.
-    newest_asked: Mutex<Option<Instant>>,
+    newest_requested_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl PushedChannels {
             api,
             cache: Mutex::default(),
             newest: Mutex::default(),
-            newest_asked: Mutex::default(),
+            newest_requested_at: Mutex::default(),
         }
     }
 }
@@ -94,11 +94,11 @@ impl ChannelSource for PushedChannels {
 
     async fn refresh_newest_versions(&self) {
         {
-            let mut asked = self.newest_asked.lock();
-            if asked.is_some_and(|at| at.elapsed() < NEWEST_EVERY) {
+            let mut requested_at = self.newest_requested_at.lock();
+            if requested_at.is_some_and(|at| at.elapsed() < NEWEST_EVERY) {
                 return;
             }
-            *asked = Some(Instant::now());
+            *requested_at = Some(Instant::now());
         }
         let listing = paging::all(|page_token| async move {
             self.api.schemas().list_schemas(ListSchemasRequest { page_token, ..Default::default() }).await

@@ -200,7 +200,7 @@ pub fn command() -> Command {
         false => noun,
     });
     let command = crate::verbs::add_aliases(command, "");
-    crate::help::with_first_page(crate::args::flags::forgiving(command))
+    crate::help::with_first_page(crate::args::flags::ignoring_case(command))
 }
 
 /// Adds `--nodes` to a noun. Also restores the noun's description, which `augment_args` overwrites.
@@ -225,10 +225,10 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let result = dispatch(cli.noun, &session).await;
     // A dry run whose output has no place for the review must still show it.
     if let Some(review) = session.take_review().filter(|_| crate::args::dry_run::is_given(&matches)) {
-        session.complain(&review.text());
+        session.print_warning(&review.text());
     }
     match &result {
-        Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
+        Ok(()) => session.renew().await.unwrap_or_else(|warning| session.print_note(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
         // Renew the user's certificate even though the command failed. Ignore a renewal error, so that only the
         // command's error is shown.
@@ -244,7 +244,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
                     "repeat the command with --request-id {id}; the change is then applied only once"
                 );
             }
-            session.complain(&format!("{} {failure}", session.paint(Colour::Red, "error:")));
+            session.print_warning(&format!("{} {failure}", session.paint(Colour::Red, "error:")));
             failure.exit.into()
         }
     }

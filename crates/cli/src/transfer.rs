@@ -145,7 +145,7 @@ async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Fai
             return Err(failure.fix("omit --request-id to start another operation"));
         }
         if operation.state() == v1::operation::State::Queued && !std::mem::replace(&mut is_queued, true) {
-            session.say(&format!("{id} waits for {}", operation.waits_for));
+            session.print_note(&format!("{id} waits for {}", operation.waits_for));
         }
         match operation.progress.map(|progress| progress.transfer_endpoints) {
             Some(endpoints) if !endpoints.is_empty() => return Ok(endpoints),

@@ -70,7 +70,7 @@ pub async fn answer(
         };
     }
     let id = operation.id.clone();
-    session.say(&format!("{id}  (reeve op watch {id})"));
+    session.print_note(&format!("{id}  (reeve op watch {id})"));
     let ended = until_ended(session, &id).await?;
     session.print(&FinishedOperation(ended.clone().into()))?;
     verdict(&ended, goal)
@@ -116,7 +116,7 @@ pub async fn until_compared(session: &Session, id: &str, request: u32) -> Result
 
 /// Like [`until_ended`], but also prints the operation as a line of JSON after each change.
 pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let progress = Progress { tells_all: true, ..Progress::default() };
+    let progress = Progress { prints_each_change: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
@@ -138,7 +138,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
                 Ok(None) => is_reported = false,
                 Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut is_reported, true) {
-                        session.say(" no node answers; still trying");
+                        session.print_note(" no node answers; still trying");
                     }
                 }
                 Err(error) => return Err(Failure::from(error)),
@@ -176,7 +176,7 @@ async fn stream(
             return Ok(None);
         };
         let changes = progress.changes(&operation);
-        if progress.tells_all && (!changes.is_empty() || has_ended(&operation)) {
+        if progress.prints_each_change && (!changes.is_empty() || has_ended(&operation)) {
             let printed = session.out(&Operation::from(operation.clone()).lines().join("\n"));
             printed.map_err(|failure| reeve_client::Error::Answer(failure.what))?;
         }
@@ -193,7 +193,7 @@ async fn stream(
         }
         for line in changes.into_iter().filter(|_| !progress.is_quiet) {
             let text = fitted(&line.text, session.page_options().width);
-            session.say(&format!(" {} {text}", session.paint(line.colour, line.mark)));
+            session.print_note(&format!(" {} {text}", session.paint(line.colour, line.mark)));
         }
         let is_requested = operation.move_status.as_ref().is_some_and(|status| status.switch_requested);
         let compared = of_move.and_then(|now| now.comparison.as_ref()).map(|last| last.request);
@@ -255,7 +255,7 @@ struct Progress {
     /// lists the clients that a password rotation is waiting for.
     waits_for: String,
     /// Whether to print the operation as JSON after each change.
-    tells_all: bool,
+    prints_each_change: bool,
     is_quiet: bool,
     stops_when_ready: bool,
     stops_when_compared: Option<u32>,
@@ -279,7 +279,7 @@ impl Progress {
             changes.extend(self.new_wait(operation, "queued"));
         }
         // JSON is printed after each change of a step, so it needs the steps.
-        let phases = if self.tells_all { Vec::new() } else { phases(operation) };
+        let phases = if self.prints_each_change { Vec::new() } else { phases(operation) };
         for phase in &phases {
             if self.reported_phases.insert(phase.label, phase.state()) != Some(phase.state()) {
                 changes.extend(phase_change(phase));

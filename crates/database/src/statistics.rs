@@ -10,7 +10,7 @@ use sqlx::Row;
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
-use crate::usage::whose;
+use crate::usage::attribution;
 
 /// Selects, for each tenant's database: sessions, slow statements, the oldest transaction, blocks found in the cache
 /// and read from disk, deadlocks, and the transaction ID age. The agent's own sessions do not count.
@@ -91,7 +91,7 @@ pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",
     };
-    let query = sqlx::query(whose::fill(server, &ALL.replace("{role_version}", role_version)));
+    let query = sqlx::query(attribution::fill(server, &ALL.replace("{role_version}", role_version)));
     let rows = tokio::time::timeout(Duration::from_secs(5), query.fetch_all(server)).await;
     let rows = rows.map_err(|_| Error::retry("TIMEOUT", "PostgreSQL did not answer within 5 s"))??;
     let mut loads = Vec::with_capacity(rows.len());

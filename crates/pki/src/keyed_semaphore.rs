@@ -51,7 +51,7 @@ impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
 
     /// A permit of size zero, which can be grown with `resize`.
     pub fn none(&self, holder: K) -> KeyedPermit<K> {
-        KeyedPermit { seats: self.clone(), holder, size: 0 }
+        KeyedPermit { semaphore: self.clone(), holder, size: 0 }
     }
 
     /// The total size of all permits.
@@ -83,7 +83,7 @@ impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
 
 /// A permit that counts `size` units towards the limits, until it is dropped.
 pub struct KeyedPermit<K: Hash + Eq + Clone> {
-    seats: KeyedSemaphore<K>,
+    semaphore: KeyedSemaphore<K>,
     holder: K,
     size: usize,
 }
@@ -102,7 +102,7 @@ impl<K: Hash + Eq + Clone> KeyedPermit<K> {
     /// Changes the permit's size. If that would exceed a limit, the size stays as it was.
     pub fn resize(&mut self, size: usize) -> Result<(), LimitReached> {
         if size != self.size {
-            self.seats.change(&self.holder, self.size, size)?;
+            self.semaphore.change(&self.holder, self.size, size)?;
             self.size = size;
         }
         Ok(())
@@ -123,31 +123,31 @@ mod tests {
     #[test]
     fn permits_are_limited_in_total_and_per_key_and_released_on_drop() {
         let bound = |setting, most| PermitLimit { setting, most };
-        let seats = KeyedSemaphore::new(bound("all", 3), bound("each", 2));
-        let first = seats.take("a").unwrap();
-        let _second = seats.take("a").unwrap();
-        assert_eq!(seats.take("a").err().map(|full| full.setting), Some("each"));
-        let _third = seats.take("b").unwrap();
-        assert_eq!(seats.take("c").err().map(|full| full.setting), Some("all"));
+        let semaphore = KeyedSemaphore::new(bound("all", 3), bound("each", 2));
+        let first = semaphore.take("a").unwrap();
+        let _second = semaphore.take("a").unwrap();
+        assert_eq!(semaphore.take("a").err().map(|full| full.setting), Some("each"));
+        let _third = semaphore.take("b").unwrap();
+        assert_eq!(semaphore.take("c").err().map(|full| full.setting), Some("all"));
         drop(first);
-        assert_eq!(seats.taken(), 2);
-        assert!(seats.take("a").is_ok());
-        assert_eq!(seats.0.taken.lock().each.len(), 2, "a key without permits is removed");
+        assert_eq!(semaphore.taken(), 2);
+        assert!(semaphore.take("a").is_ok());
+        assert_eq!(semaphore.0.taken.lock().each.len(), 2, "a key without permits is removed");
     }
 
     #[test]
     fn a_permit_can_be_resized_within_its_limits() {
         let bound = |setting, most| PermitLimit { setting, most };
-        let seats = KeyedSemaphore::new(bound("all", 10), bound("each", 6));
-        let (mut a, mut b) = (seats.none("a"), seats.none("b"));
-        assert_eq!(seats.0.taken.lock().each.len(), 0, "an empty permit adds no key");
+        let semaphore = KeyedSemaphore::new(bound("all", 10), bound("each", 6));
+        let (mut a, mut b) = (semaphore.none("a"), semaphore.none("b"));
+        assert_eq!(semaphore.0.taken.lock().each.len(), 0, "an empty permit adds no key");
         a.resize(5).unwrap();
         assert_eq!(a.resize(7).err().map(|full| full.setting), Some("each"));
-        assert_eq!((a.size(), seats.taken()), (5, 5), "a failed resize changes nothing");
+        assert_eq!((a.size(), semaphore.taken()), (5, 5), "a failed resize changes nothing");
         assert_eq!(b.resize(6).err().map(|full| full.setting), Some("all"));
         a.resize(2).unwrap();
         b.resize(6).unwrap();
         drop((a, b));
-        assert_eq!((seats.taken(), seats.0.taken.lock().each.len()), (0, 0));
+        assert_eq!((semaphore.taken(), semaphore.0.taken.lock().each.len()), (0, 0));
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use crate::error::abbreviate;
 use crate::squash::{Baseline, flyway_baseline};
 use crate::version_number::Version;
-use crate::{Layout, Migration, flyway, history, namesakes};
+use crate::{Layout, Migration, flyway, history, number_conflicts};
 
 /// The name, without the schema, of the table in which Reeve itself records migrations.
 pub const LEDGER_TABLE: &str = "schema_migrations";
@@ -279,14 +279,15 @@ impl Reader<'_> {
                 continue;
             };
             let file = &versions[number as usize - 1];
-            let Some(other) = namesakes::other_name(self.layout, row, file) else {
+            let Some(other) = number_conflicts::other_name(self.layout, row, file) else {
                 continue;
             };
             // A squashed baseline often reuses the number of a file that it replaces. That is not a conflict.
             let is_squashed = number == 1 && (place > 0 || flyway_baseline(&file.name).is_some());
             let is_of_baseline = self.baseline.as_ref().is_some_and(|(key, _)| *key == row.key)
-                && baseline
-                    .is_some_and(|one| namesakes::other_name(self.layout, row, &one.migration).is_none());
+                && baseline.is_some_and(|one| {
+                    number_conflicts::other_name(self.layout, row, &one.migration).is_none()
+                });
             if !is_squashed && !is_of_baseline {
                 return Err(Mismatch::Other(format!(
                     "its version {} is named {}, but the channel's is {name}. If they are different migrations, \
@@ -373,7 +374,7 @@ impl Reader<'_> {
             // that version.
             let ran_file = |row: &&Row| {
                 row.key == *key
-                    && namesakes::flyway_script(row)
+                    && number_conflicts::flyway_script(row)
                         .is_some_and(|name| name.prefix == flyway::Prefix::Baseline)
             };
             if rows.iter().any(ran_file) {

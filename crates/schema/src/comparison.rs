@@ -10,7 +10,7 @@ use sha2::{Digest, Sha384};
 use crate::applied::{self, Row, number};
 use crate::squash::{Baseline, flyway_baseline};
 use crate::version_number::natural_key;
-use crate::{Layout, Migration, flyway, history, namesakes};
+use crate::{Layout, Migration, flyway, history, number_conflicts};
 
 const SHA256_HEX_CHARS: usize = 64;
 
@@ -163,7 +163,7 @@ impl<'a> Sides<'a> {
         let implies = |row: &&Row| {
             let is_file = || {
                 self.layout == Layout::Atlas
-                    || namesakes::flyway_script(row)
+                    || number_conflicts::flyway_script(row)
                         .is_some_and(|name| name.prefix == flyway::Prefix::Baseline)
             };
             self.covers(row, entry)
@@ -198,5 +198,5 @@ fn is_other_file(layout: Layout, row: &Row, file: &Migration) -> bool {
         Layout::Sqlx => row.checksum == hex::encode(Sha384::digest(&file.file.bytes)),
         _ => true,
     };
-    !(has_text || row.checksum.is_empty()) || namesakes::other_name(layout, row, file).is_some()
+    !(has_text || row.checksum.is_empty()) || number_conflicts::other_name(layout, row, file).is_some()
 }

@@ -73,7 +73,7 @@ impl ChaosFleet {
             node.stop().await?;
             self.disks.insert(node.id(), SmallDisk::below(node)?);
             node.start()?;
-            self.fleet.wait_whole().await?;
+            self.fleet.wait_all_ready().await?;
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ pub async fn change(fleet: &Fleet, id: u64, release: u32) -> Result<()> {
     node.stop().await?;
     node.set_env(RELEASE, &release.to_string());
     node.start()?;
-    fleet.wait_whole().await
+    fleet.wait_all_ready().await
 }
 
 /// Waits until every node is at the new cluster version.

@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// What the clients observed during one run.
 pub struct RunHistory {
     pub seen: Vec<RegisterEvent>,
-    pub glances: Vec<LocalRead>,
+    pub local_reads: Vec<LocalRead>,
 }
 
 impl RunHistory {
@@ -52,7 +52,7 @@ impl RunHistory {
             }
         }
         revisions_unique_and_ordered::verify(&self.seen)
-            .and_then(|()| reads_report_staleness::verify(&self.seen, &self.glances))
+            .and_then(|()| reads_report_staleness::verify(&self.seen, &self.local_reads))
             .map_err(Violation::found)
     }
 }
@@ -112,7 +112,7 @@ async fn tell(
     story(world, registers).await?;
     registers.meet(&world.fleet);
     serves_again(registers).await?;
-    world.fleet.wait_whole().await.context("after all faults were healed")?;
+    world.fleet.wait_all_ready().await.context("after all faults were healed")?;
     // Keep the workload running a little longer, so that every recovered node serves some requests.
     tokio::time::sleep(BETWEEN).await;
     until("enough answers", TIMEOUT, async || Ok((registers.completed() >= COMPLETED_MIN).then_some(())))
@@ -122,7 +122,7 @@ async fn tell(
         ended?;
     }
     nodes_agree::hold(&world.fleet).await?;
-    Ok(RunHistory { seen: registers.end(&world.fleet).await?, glances: registers.glances() })
+    Ok(RunHistory { seen: registers.end(&world.fleet).await?, local_reads: registers.local_reads() })
 }
 
 /// Checks that a write and a read succeed within seconds after all faults have ended.

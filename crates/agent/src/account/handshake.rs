@@ -40,7 +40,7 @@ pub(super) async fn refuse_passwordless(server: &Server, host: &str) -> Result<(
     let (account, address) = (&server.connector().account, address(host, server.connector().port));
     match response(server, account, "postgres", true).await? {
         Some(HbaProbeResult::AsksForPassword) => Ok(()),
-        Some(HbaProbeResult::LetIn) => Err(Error::permanent(
+        Some(HbaProbeResult::Admitted) => Err(Error::permanent(
             UNSUITABLE,
             format!(
                 "{address} lets the account in with any password, so tenants would not be isolated. Replace `trust` \

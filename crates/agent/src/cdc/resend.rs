@@ -44,7 +44,7 @@ struct Running<'a> {
 }
 
 /// The event that [`Resender::next`] returns.
-pub(super) enum News {
+pub(super) enum ResendEvent {
     Due,
     Piece(Batch),
     Stopped(Stop),
@@ -80,16 +80,16 @@ impl<'a> Resender<'a> {
     }
 
     /// Drives the resend until its next event. Cancel-safe.
-    pub(super) async fn next(&mut self, wants_piece: bool) -> News {
+    pub(super) async fn next(&mut self, wants_piece: bool) -> ResendEvent {
         match (&mut self.running, self.due) {
             (Some(Running { work, pieces }), _) => tokio::select! {
                 biased;
-                Err(stop) = work => News::Stopped(stop),
-                Some(piece) = pieces.recv(), if wants_piece => News::Piece(piece),
+                Err(stop) = work => ResendEvent::Stopped(stop),
+                Some(piece) = pieces.recv(), if wants_piece => ResendEvent::Piece(piece),
             },
             (None, Some(due)) => {
                 sleep_until(due).await;
-                News::Due
+                ResendEvent::Due
             }
             (None, None) => std::future::pending().await,
         }
@@ -109,22 +109,22 @@ impl<'a> Resender<'a> {
     }
 
     /// Handles an event. A failed resend is retried later, and does not stop the other tables.
-    pub(super) fn take(&mut self, news: News, changes: &mut Changes<'_>) -> Result<(), Stop> {
+    pub(super) fn take(&mut self, news: ResendEvent, changes: &mut Changes<'_>) -> Result<(), Stop> {
         match news {
-            News::Due => {}
-            News::Piece(piece) => {
+            ResendEvent::Due => {}
+            ResendEvent::Piece(piece) => {
                 // A new batch shows that the resend is making progress, so clear a transient error. Keep a permanent
                 // error, because it may occur again later in the same table.
                 let mut achieved = self.stream.progress.lock();
                 achieved.resend_error.take_if(|error| !error.is_permanent());
                 changes.outdated.add_piece(piece);
             }
-            News::Stopped(Stop::Failed(error)) => {
+            ResendEvent::Stopped(Stop::Failed(error)) => {
                 self.running = None;
                 changes.outdated.cancel_resend();
                 self.retry_later(error);
             }
-            News::Stopped(stop) => return Err(stop),
+            ResendEvent::Stopped(stop) => return Err(stop),
         }
         Ok(())
     }

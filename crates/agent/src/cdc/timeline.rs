@@ -38,7 +38,7 @@ struct Sent {
 
 /// The server's state when a stream resumes.
 #[derive(Clone, Copy)]
-struct Found {
+struct ServerState {
     /// Up to this LSN, the server's WAL is the same as the WAL that the stream read. `None` if the two histories are
     /// unrelated.
     common_until: Option<u64>,
@@ -90,7 +90,7 @@ impl Timelines {
                     }
                     _ => None,
                 };
-                let found = Found {
+                let found = ServerState {
                     common_until,
                     confirmed,
                     may_be_damaged: sent.timeline != timeline
@@ -136,7 +136,7 @@ impl Timelines {
 }
 
 impl Sent {
-    fn gap(&self, found: Found) -> Option<&'static str> {
+    fn gap(&self, found: ServerState) -> Option<&'static str> {
         if found.common_until.is_none_or(|lsn| lsn < self.at_most) {
             Some(LOST_CHANGES)
         } else if found.confirmed > self.stored {
@@ -185,7 +185,7 @@ mod tests {
             (Some(30), 11, false, "ahead"),
             (Some(30), 5, true, "PostgreSQL 15"),
         ] {
-            let found = Found { common_until, confirmed, may_be_damaged };
+            let found = ServerState { common_until, confirmed, may_be_damaged };
             let gap = format!("{:?}", sent.gap(found));
             assert!(gap.contains(expected), "{gap} is not {expected}");
         }

@@ -17,7 +17,7 @@ pub struct Fence {
 /// Whether an order may be obeyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochCheck {
-    Obey,
+    Accept,
     /// A newer epoch is known.
     Older {
         known: u64,
@@ -46,7 +46,7 @@ impl Fence {
             disk::write_durably(&self.path, &serde_json::to_vec(&next)?)?;
             *seen = next;
         }
-        Ok(EpochCheck::Obey)
+        Ok(EpochCheck::Accept)
     }
 
     /// The highest epoch that this agent has seen for each group.
@@ -63,13 +63,13 @@ mod tests {
     fn an_older_epoch_is_rejected_even_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
-        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
+        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Accept);
         assert_eq!(fence.check_epoch("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
-        assert_eq!(fence.check_epoch("eu-1", 1).unwrap(), EpochCheck::Obey);
+        assert_eq!(fence.check_epoch("eu-1", 1).unwrap(), EpochCheck::Accept);
         drop(fence);
         let fence = Fence::open(folder.path()).unwrap();
         assert_eq!(fence.check_epoch("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
-        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
+        assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Accept);
         assert_eq!(fence.held().len(), 2);
     }
 

@@ -233,10 +233,11 @@ impl External {
         if !OUTAGE_CODES.contains(&code) {
             return false;
         }
-        let (asked, mut observations) = (Instant::now(), self.0.observation.subscribe());
+        let (requested_at, mut observations) = (Instant::now(), self.0.observation.subscribe());
         self.0.check_now.notify_one();
         let is_disturbed = |seen: &Observation| seen.problem.is_some() || seen.disturbed_at >= Some(since);
-        let seen = observations.wait_for(|seen| is_disturbed(seen) || seen.logged_in_at >= Some(asked));
+        let seen =
+            observations.wait_for(|seen| is_disturbed(seen) || seen.logged_in_at >= Some(requested_at));
         seen.await.is_ok_and(|seen| is_disturbed(&seen))
     }
 

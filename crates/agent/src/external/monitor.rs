@@ -144,7 +144,7 @@ impl Monitor {
         };
         let state = match open {
             Some(state) => state,
-            None => self.read_state_anew().await?,
+            None => self.reread_state().await?,
         };
         let (version, incarnation, is_read_only, counters) = state;
         if is_read_only {
@@ -186,7 +186,7 @@ impl Monitor {
         Ok(state)
     }
 
-    async fn read_state_anew(&mut self) -> Result<State, Error> {
+    async fn reread_state(&mut self) -> Result<State, Error> {
         let began = Instant::now();
         let opened = self.log_in().await;
         self.seen.logged_in_at = Some(began);

@@ -49,7 +49,7 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
 fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
     match response {
         HbaProbeResult::Refused(code) => check_refusal(what, &code),
-        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => {
+        HbaProbeResult::AsksForPassword | HbaProbeResult::Admitted => {
             Err(Error::permanent("LEAK", format!("{what}: the HBA rules allow the connection")))
         }
     }

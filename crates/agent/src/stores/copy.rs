@@ -35,7 +35,7 @@ pub(super) struct Copier {
     pitr: Option<Pitr>,
     backups: Rounds,
     archives: Rounds,
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 /// Schedules the rounds of one kind, either backups or archives. At most one of these rounds runs at a time.
@@ -55,7 +55,7 @@ struct Round {
 
 impl Copier {
     pub(super) fn new(hosting: Hosting, api: Api, pitr: Option<Pitr>) -> Copier {
-        Copier { hosting, api, pitr, backups: Rounds::new(), archives: Rounds::new(), asked: None }
+        Copier { hosting, api, pitr, backups: Rounds::new(), archives: Rounds::new(), requested_at: None }
     }
 
     /// The reports of the rounds that have ended.
@@ -65,12 +65,12 @@ impl Copier {
 
     pub(super) fn wants_orders(&self) -> bool {
         self.hosting.mode() == Mode::Primary
-            && self.asked.is_none_or(|at| at.elapsed() >= ASK_EVERY)
+            && self.requested_at.is_none_or(|at| at.elapsed() >= ASK_EVERY)
             && (self.backups.is_free() || self.archives.is_free())
     }
 
     pub(super) async fn start(&mut self, orders: Vec<StoreCopyOrder>) {
-        self.asked = Some(Instant::now());
+        self.requested_at = Some(Instant::now());
         if orders.is_empty() {
             return;
         }

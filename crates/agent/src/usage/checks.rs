@@ -28,7 +28,7 @@ pub(super) struct Checks<T> {
 }
 
 struct Check<T> {
-    asked: Instant,
+    requested_at: Instant,
     progress: watch::Receiver<T>,
 }
 
@@ -60,7 +60,7 @@ impl<T: Clone + Send + Sync + 'static> Checks<T> {
     ) -> Result<watch::Receiver<T>, &'static str> {
         let mut open = self.open.lock();
         if let Some(check) = open.get_mut(&name) {
-            check.asked = Instant::now();
+            check.requested_at = Instant::now();
             return Ok(check.progress.clone());
         }
         if self.hosting.own().is_none() && !self.hosting.is_ready() {
@@ -70,7 +70,7 @@ impl<T: Clone + Send + Sync + 'static> Checks<T> {
             return Err("its agent has too many checks; try again in a minute");
         }
         let (publish, progress) = watch::channel(started);
-        open.insert(name.clone(), Check { asked: Instant::now(), progress: progress.clone() });
+        open.insert(name.clone(), Check { requested_at: Instant::now(), progress: progress.clone() });
         let (checks, work) = (self.clone(), run(publish));
         self.hosting.tasks().spawn_job(async move {
             tokio::select! {
@@ -91,7 +91,7 @@ impl<T: Clone + Send + Sync + 'static> Checks<T> {
     /// When the check will expire. Removes the check and returns `None` if that time has passed.
     fn expiry(&self, name: &str) -> Option<Instant> {
         let mut open = self.open.lock();
-        let at = open.get(name)?.asked + ABANDONED_AFTER;
+        let at = open.get(name)?.requested_at + ABANDONED_AFTER;
         if at <= Instant::now() {
             open.remove(name);
             return None;

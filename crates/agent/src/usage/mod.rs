@@ -244,7 +244,7 @@ async fn sync(
             else => std::future::pending::<()>().await,
         }
         if questions.is_empty() {
-            let (mut usage, asked) = (api.usage(), Instant::now());
+            let (mut usage, requested_at) = (api.usage(), Instant::now());
             let response = match timeout(SYNC_TIMEOUT, usage.sync_usage(request)).await {
                 Ok(Ok(response)) => response.into_inner(),
                 failed => {
@@ -254,31 +254,31 @@ async fn sync(
             };
             history.forget(&response.deleted_tenants);
             if let Some(orders) = response.orders {
-                publish_moves.send_replace(Some(OpenMoves::new(asked, &orders.open_moves)));
+                publish_moves.send_replace(Some(OpenMoves::new(requested_at, &orders.open_moves)));
                 let orders = Arc::new(Orders::from(orders));
                 publish.send_if_modified(|known| known.replace(orders.clone()) != Some(orders));
             }
             questions = response.questions;
         }
         for question in questions {
-            if let Some(asked) = question.advice.clone() {
+            if let Some(request) = question.advice.clone() {
                 let adviser = adviser.clone();
-                answering.spawn(async move { (question.id, adviser.answer(asked).await) });
+                answering.spawn(async move { (question.id, adviser.answer(request).await) });
                 continue;
             }
-            if let Some(asked) = question.profiles.clone() {
+            if let Some(request) = question.profiles.clone() {
                 let hosting = hosting.clone();
-                answering.spawn(async move { (question.id, profiles::answer(hosting, asked).await) });
+                answering.spawn(async move { (question.id, profiles::answer(hosting, request).await) });
                 continue;
             }
-            if let Some(asked) = question.adoption.clone() {
+            if let Some(request) = question.adoption.clone() {
                 let adoptions = adoptions.clone();
-                answering.spawn(async move { (question.id, adoptions.answer(asked).await) });
+                answering.spawn(async move { (question.id, adoptions.answer(request).await) });
                 continue;
             }
-            if let Some(asked) = question.data_loss.clone() {
+            if let Some(request) = question.data_loss.clone() {
                 let hosting = hosting.clone();
-                answering.spawn(async move { (question.id, data_loss::answer(hosting, asked).await) });
+                answering.spawn(async move { (question.id, data_loss::answer(hosting, request).await) });
                 continue;
             }
             if question.foreign_slots {

@@ -32,14 +32,14 @@ const RETAINED_BYTES_MIN: u64 = 64 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct OpenMoves {
     /// When the agent requested this list. A move that began later may be missing.
-    asked: Instant,
+    requested_at: Instant,
     names: BTreeSet<String>,
 }
 
 impl OpenMoves {
-    pub(super) fn new(asked: Instant, operations: &[String]) -> OpenMoves {
+    pub(super) fn new(requested_at: Instant, operations: &[String]) -> OpenMoves {
         let ids = operations.iter().filter_map(|id| OperationId::parse(id).ok());
-        OpenMoves { asked, names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect() }
+        OpenMoves { requested_at, names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect() }
     }
 
     /// Whether this name belongs to an unfinished move. Only the prefix is compared, because a move's additional slots
@@ -149,7 +149,7 @@ impl Sweeper {
         // Wait for a list of open moves that the agent requests after this moment. An older list could lack a new
         // move whose objects were found above.
         let found = Instant::now();
-        let is_later = |open: &Option<OpenMoves>| open.as_ref().is_some_and(|open| open.asked > found);
+        let is_later = |open: &Option<OpenMoves>| open.as_ref().is_some_and(|open| open.requested_at > found);
         let answer = self.open.wait_for(is_later).await.map(|open| open.clone());
         let Ok(Some(open)) = answer else {
             return Ok(());

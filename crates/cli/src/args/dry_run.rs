@@ -92,7 +92,7 @@ pub async fn finish(
 }
 
 /// Prints a dry run's result. The table format shows only the sentence in `would`; the other formats add `result`.
-pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<(), Failure> {
+pub fn print_result(session: &Session, would: String, result: impl Serialize) -> Result<(), Failure> {
     show(session, would, Page::default(), result)
 }
 

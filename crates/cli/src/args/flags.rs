@@ -66,7 +66,7 @@ const ARGUMENTS: [(&str, &[&str]); 26] = [
 
 /// Makes a command and its subcommands ignore case in names, and in flags with a fixed set of values. Also trims the
 /// spaces around list items.
-pub fn forgiving(command: Command) -> Command {
+pub fn ignoring_case(command: Command) -> Command {
     let has_lower_case_name = LOWER_CASE_NAME.contains(&command.get_name());
     let command = command.mut_args(|arg| {
         let id = arg.get_id().as_str();
@@ -82,7 +82,7 @@ pub fn forgiving(command: Command) -> Command {
             arg
         }
     });
-    command.mut_subcommands(forgiving)
+    command.mut_subcommands(ignoring_case)
 }
 
 /// Converts `text` to lower case. A `header:` or `subject:` tenant selector is case-sensitive and stays unchanged.

@@ -63,7 +63,7 @@ pub fn man(args: &Manual, session: &Session) -> Result<(), Failure> {
     let mut command = app::command().disable_help_subcommand(true);
     command.build();
     let written = pages(&command, &args.dir).map_err(refused)?;
-    session.say(&format!("{written} pages in {}; try: man -l {0}/reeve.1", args.dir.display(),));
+    session.print_note(&format!("{written} pages in {}; try: man -l {0}/reeve.1", args.dir.display(),));
     Ok(())
 }
 

@@ -44,7 +44,7 @@ pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
     let link =
         Link { url: format!("{}{}", created.url, created.token), expire_time: time(created.expire_time) };
     let until = to_the_second(&link.expire_time);
-    session.say(&format!("this link signs you in once, until {until}"));
+    session.print_note(&format!("this link signs you in once, until {until}"));
     session.print(&link)?;
     if !args.no_browser {
         open_browser(&link.url, session);
@@ -65,6 +65,6 @@ pub(super) fn open_browser(url: &str, session: &Session) {
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match command.spawn() {
         Ok(mut browser) => drop(std::thread::spawn(move || browser.wait())),
-        Err(_) => session.say("no browser could be started; open the link yourself"),
+        Err(_) => session.print_note("no browser could be started; open the link yourself"),
     }
 }

@@ -62,7 +62,7 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
             }
             contexts.current = Some(name.clone());
             contexts.save(&path)?;
-            session.say(&format!("{name} is the current context"));
+            session.print_note(&format!("{name} is the current context"));
             Ok(())
         }
         Verb::Refresh => {
@@ -72,7 +72,7 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
             // A removed node is still listed briefly, without an address.
             let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
             context.nodes = addresses.filter(|address| !address.is_empty()).collect();
-            session.say(&format!("{name} now uses {}", context.nodes.join(", ")));
+            session.print_note(&format!("{name} now uses {}", context.nodes.join(", ")));
             contexts.contexts.insert(name, context);
             Ok(contexts.save(&path)?)
         }

@@ -139,9 +139,11 @@ pub async fn run(args: DbLogin, session: &Session) -> Result<(), Failure> {
             let revoked = login.trim().to_ascii_lowercase();
             revoke(session, &revoked, trial.dry_run).await?;
             match trial.dry_run {
-                true => {
-                    dry_run::tell(session, format!("login {revoked} would be revoked"), Revoked { revoked })
-                }
+                true => dry_run::print_result(
+                    session,
+                    format!("login {revoked} would be revoked"),
+                    Revoked { revoked },
+                ),
                 false => session.print(&Revoked { revoked }),
             }
         }

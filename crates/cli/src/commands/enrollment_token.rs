@@ -121,9 +121,9 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let (id, principal) = (details.id.clone(), details.principal_id.clone());
     let result = NewToken { token: created.token, details };
     if args.trial.dry_run {
-        return dry_run::tell(session, format!("a token for {principal} would be created"), result);
+        return dry_run::print_result(session, format!("a token for {principal} would be created"), result);
     }
-    session.say(&format!(
+    session.print_note(&format!(
         "token {id} can enroll {principal} until you revoke the token; the token is shown only once"
     ));
     session.print(&result)

@@ -59,7 +59,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
 
     let request = session.ask(v1::StartDeviceSignInRequest {});
     let started = api.identities().start_device_sign_in(request).await?.into_inner();
-    session.complain(&format!("Open {} and confirm the code {}", started.url, started.user_code));
+    session.print_warning(&format!("Open {} and confirm the code {}", started.url, started.user_code));
     if !args.no_browser {
         open_browser(&started.url, session);
     }
@@ -82,7 +82,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
         })?;
     }
     context_file::write(&target.name, &finished.api_addresses, &ca, &cert, &key)?;
-    session.say(&format!("{} is the current context", target.name));
+    session.print_note(&format!("{} is the current context", target.name));
     session.print(&SignIn::from(finished.session.unwrap_or_default()))
 }
 

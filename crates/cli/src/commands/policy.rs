@@ -115,7 +115,7 @@ async fn apply(args: ApplyArgs, session: &Session) -> Result<(), Failure> {
         response.map_err(|status| Failure::from(status).doing(format!("policy {name} was not applied")))?;
     let response = response.into_inner();
     for warning in &response.warnings {
-        session.complain(&format!("warning: {warning}"));
+        session.print_warning(&format!("warning: {warning}"));
     }
     let applied = Policy::from(response.policy.unwrap_or_default());
     args.trial.print(session, format!("policy {name} would be applied"), applied)
@@ -170,9 +170,11 @@ async fn rm(args: RmArgs, session: &Session) -> Result<(), Failure> {
     session.api()?.policies().remove_policy(session.ask(request)).await?;
     let removed = Removed { name: args.name };
     match args.trial.dry_run {
-        true => {
-            crate::args::dry_run::tell(session, format!("policy {} would be removed", removed.name), removed)
-        }
+        true => crate::args::dry_run::print_result(
+            session,
+            format!("policy {} would be removed", removed.name),
+            removed,
+        ),
         false => session.print(&removed),
     }
 }

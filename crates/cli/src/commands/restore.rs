@@ -183,7 +183,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         (operation, format!("{slug} to {point}{limit}{streams}"))
     };
     if !args.trial.dry_run {
-        session.say(&format!("restoring {plan}"));
+        session.print_note(&format!("restoring {plan}"));
     }
     finish(session, format!("this would restore {plan}"), operation, args.trial, &args.wait).await
 }
@@ -201,11 +201,11 @@ fn source_at(
             "" => String::new(),
             why => format!("; that time is in the past because {why}"),
         };
-        session.say(&format!("--time latest means the last time that can be restored{because}"));
+        session.print_note(&format!("--time latest means the last time that can be restored{because}"));
         return Ok((Source::LatestTime(true), "the latest time in its WAL archive".to_owned()));
     }
     let (time, meaning) = time.resolve(window).ok_or_else(|| no_window(slug, window))?;
-    session.say(&meaning);
+    session.print_note(&meaning);
     Ok((Source::Time(time.to_wire()), time.to_string()))
 }
 

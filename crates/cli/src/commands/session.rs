@@ -82,7 +82,7 @@ async fn end(args: End, session: &Session) -> Result<(), Failure> {
     session.api()?.identities().end_session(request).await?;
     let ended = format!("session {id}");
     match args.trial.dry_run {
-        true => dry_run::tell(session, format!("{ended} would end immediately"), Ended { ended }),
+        true => dry_run::print_result(session, format!("{ended} would end immediately"), Ended { ended }),
         false => session.print(&Ended { ended }),
     }
 }

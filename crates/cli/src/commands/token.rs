@@ -100,9 +100,9 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let until = to_the_second(&details.expire_time);
     if args.trial.dry_run {
         let would = format!("token {} would be created, valid until {until}", details.name);
-        return dry_run::tell(session, would, details);
+        return dry_run::print_result(session, would, details);
     }
-    session.say(&format!("valid until {until}; the token is not shown again"));
+    session.print_note(&format!("valid until {until}; the token is not shown again"));
     session.print(&NewToken { token: created.token, details })
 }
 

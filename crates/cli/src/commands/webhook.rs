@@ -151,9 +151,9 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     let details = Webhook::from(created.webhook.unwrap_or_default());
     if trial.dry_run {
         let would = format!("webhook {} would post to {}", details.name, details.origin);
-        return dry_run::tell(session, would, details);
+        return dry_run::print_result(session, would, details);
     }
-    session.say("this is the signing secret; it is not shown again");
+    session.print_note("this is the signing secret; it is not shown again");
     session.print(&NewWebhook { secret: created.secret_key, details })
 }
 
@@ -176,13 +176,13 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     let details = Webhook::from(updated.webhook.unwrap_or_default());
     if trial.dry_run {
         let would = format!("webhook {} would be changed, and post to {}", details.name, details.origin);
-        return dry_run::tell(session, would, details);
+        return dry_run::print_result(session, would, details);
     }
     if !args.rotate_secret {
         return session.print(&details);
     }
-    session.say("this is the new signing secret; it is not shown again");
-    session.say(&match details.overlap_end_time.as_str() {
+    session.print_note("this is the new signing secret; it is not shown again");
+    session.print_note(&match details.overlap_end_time.as_str() {
         "" => "the former secret no longer signs requests".to_owned(),
         end => format!("the former secret also signs each request until {}", to_the_second(end)),
     });
@@ -241,7 +241,9 @@ async fn replay(args: Replay, session: &Session) -> Result<(), Failure> {
     let oldest = time(replayed.oldest_event_time);
     if !oldest.is_empty() {
         let oldest = to_the_second(&oldest);
-        session.say(&format!("the oldest retained event is from {oldest}; earlier ones cannot be replayed"));
+        session.print_note(&format!(
+            "the oldest retained event is from {oldest}; earlier ones cannot be replayed"
+        ));
     }
     let events = match replayed.events {
         1 => "1 event".to_owned(),
@@ -276,7 +278,7 @@ impl Outcome {
 
     fn print(self, session: &Session, trial: DryRunArgs, would: String) -> Result<(), Failure> {
         match trial.dry_run {
-            true => dry_run::tell(session, would, self),
+            true => dry_run::print_result(session, would, self),
             false => session.print(&self),
         }
     }

@@ -49,7 +49,7 @@ pub(crate) async fn fetch(session: &Session, target: &Target, purpose: Purpose) 
     // Certificates are normally renewed after a command ends, but psql will replace this process before then. So
     // renew the certificates of both sessions here. Skip a certificate that has already expired.
     for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
-        used.renew().await.unwrap_or_else(|warning| session.say(&warning));
+        used.renew().await.unwrap_or_else(|warning| session.print_note(&warning));
     }
     Ok(login)
 }
@@ -203,7 +203,7 @@ async fn read_credential(
         instance,
     };
     if let Err(status) = resolver.acknowledge_credential(session.ask(release)).await {
-        session.say(&format!(
+        session.print_note(&format!(
             "warning: the next `reeve secret rotate` of this tenant will wait for its whole grace period: {}",
             status.message()
         ));

@@ -67,7 +67,7 @@ impl PersonalArgs {
         };
         let personal = created.map_err(|failure| failure.doing(format!("no login for {}", target.tenant)))?;
         let expires = crate::output::to_the_second(&crate::output::time(personal.record.expire_time));
-        session.say(&format!("login {} ends at {expires}", personal.record.id));
+        session.print_note(&format!("login {} ends at {expires}", personal.record.id));
         Ok(Some(personal))
     }
 }
@@ -81,7 +81,7 @@ pub(crate) async fn read_only(
     if let Some(login) = &created.login
         && let Some(status) = login.status.as_ref().filter(|status| !status.warning.is_empty())
     {
-        session.complain(&format!("warning: {}: {}", login.slug, status.warning));
+        session.print_warning(&format!("warning: {}: {}", login.slug, status.warning));
     }
     Personal::new(created.login, created.password, created.resolution)
 }
@@ -129,7 +129,7 @@ impl Personal {
         let id = &self.record.id;
         match release(session, id).await {
             Err(failure) if failure.reason != Some(v1::ErrorReason::BadField) => {
-                session.say(&format!("warning: login {id} may stay open until it expires: {failure}"));
+                session.print_note(&format!("warning: login {id} may stay open until it expires: {failure}"));
             }
             _ => {}
         }

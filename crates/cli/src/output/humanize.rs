@@ -41,7 +41,7 @@ pub fn ago_ms(span: prost_types::Duration) -> u64 {
 }
 
 /// Formats milliseconds as seconds, minutes, hours or days, rounded up.
-pub fn rough(ms: u64) -> String {
+pub fn rounded_duration(ms: u64) -> String {
     match ms.div_ceil(1000) {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7_200 => format!("{} min", seconds.div_ceil(60)),
@@ -54,7 +54,7 @@ pub fn rough(ms: u64) -> String {
 pub fn aged_bytes(size: u64, age_s: u64) -> String {
     match age_s {
         ..120 => bytes(size),
-        _ => format!("{} ({} ago)", bytes(size), rough(age_s.saturating_mul(1_000))),
+        _ => format!("{} ({} ago)", bytes(size), rounded_duration(age_s.saturating_mul(1_000))),
     }
 }
 

@@ -90,7 +90,7 @@ impl Meter {
             self.line.get_or_insert_with(spinner).set_message(printable(&text));
         } else if self.logged.get_or_insert_with(Instant::now).elapsed() >= LOG_INTERVAL {
             self.logged = None;
-            session.say(&format!("   {text}"));
+            session.print_note(&format!("   {text}"));
         }
     }
 }

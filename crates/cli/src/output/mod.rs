@@ -18,7 +18,9 @@ use serde_json::Value;
 use crate::failure::Failure;
 
 pub use escape::{printable, printable_lines, printable_with_colours};
-pub use humanize::{aged_bytes, ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
+pub use humanize::{
+    aged_bytes, ago_ms, bytes, plain, rounded_duration, step_label, time, to_the_second, took,
+};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 pub use reeve_cli_core::shell_word;
 

@@ -8,7 +8,7 @@ use reeve_client::v1::{self, MovePhase};
 use reeve_domain::machine::operation::Goal;
 use serde::Serialize;
 
-use crate::output::{Page, bytes, col, plain, rough, table, time, to_the_second, wrap};
+use crate::output::{Page, bytes, col, plain, rounded_duration, table, time, to_the_second, wrap};
 
 /// Formats a move's phase, copied bytes, lag and remaining time as one line.
 pub fn progress_line(progress: &v1::MoveProgress) -> String {
@@ -39,7 +39,7 @@ pub fn short_time(ms: u64) -> String {
     match ms {
         ..1_000 => format!("{ms} ms"),
         1_000..10_000 => format!("{:.1} s", ms as f64 / 1000.0),
-        _ => rough(ms),
+        _ => rounded_duration(ms),
     }
 }
 
@@ -107,7 +107,7 @@ impl fmt::Display for MoveProgress {
             (None, None) => {}
         }
         if let Some(left) = self.remaining_ms.filter(|left| *left > 0) {
-            parts.push(format!("about {} left", rough(left)));
+            parts.push(format!("about {} left", rounded_duration(left)));
         }
         if self.switch_attempts > 1 {
             parts.push(format!("{} attempts to switch", self.switch_attempts));

@@ -37,10 +37,10 @@ impl Caller for Session {
     }
 
     fn info(&self, message: &str) {
-        self.say(message);
+        self.print_note(message);
     }
 
     fn warn(&self, message: &str) {
-        self.complain(message);
+        self.print_warning(message);
     }
 }

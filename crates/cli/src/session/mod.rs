@@ -288,14 +288,14 @@ impl Session {
     }
 
     /// Writes a message to standard error, unless --quiet is set.
-    pub fn say(&self, message: &str) {
+    pub fn print_note(&self, message: &str) {
         if !self.globals.quiet {
-            self.complain(message);
+            self.print_warning(message);
         }
     }
 
     /// Writes a message to standard error, even with --quiet.
-    pub fn complain(&self, message: &str) {
+    pub fn print_warning(&self, message: &str) {
         let message = match self.uses_colour() {
             true => printable_with_colours(message),
             false => printable_lines(message),

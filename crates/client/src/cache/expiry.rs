@@ -44,7 +44,7 @@ pub enum Lookup {
     /// The entry is current, and the tenant is not serving.
     Closed(Arc<Resolution>),
     /// The registry recently reported that no tenant has this claim.
-    Nobody,
+    NotFound,
     /// The caller must ask the registry. If no node answers, the caller may use `fallback`.
     Ask { fallback: Option<Arc<Resolution>> },
 }
@@ -122,7 +122,7 @@ impl Stamp {
                 false => Lookup::Closed(known),
             },
             Some(known) if age <= GRACE && known.serves() => Lookup::Ask { fallback: Some(known) },
-            None if age <= self.unknown_lease() => Lookup::Nobody,
+            None if age <= self.unknown_lease() => Lookup::NotFound,
             _ => Lookup::Ask { fallback: None },
         }
     }

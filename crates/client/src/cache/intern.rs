@@ -46,13 +46,13 @@ mod tests {
 
     #[test]
     fn endpoints_are_stored_once_and_dropped_when_unused() {
-        let mut homes = GroupInterner::default();
-        let first = homes.share(home(1));
-        assert!(Arc::ptr_eq(&first, &homes.share(home(1))));
+        let mut groups = GroupInterner::default();
+        let first = groups.share(home(1));
+        assert!(Arc::ptr_eq(&first, &groups.share(home(1))));
         for former in 0..1_000 {
-            homes.share(home(former));
+            groups.share(home(former));
         }
-        assert!(homes.held.len() < 50, "{}", homes.held.len());
-        assert!(Arc::ptr_eq(&first, &homes.share(home(1))));
+        assert!(groups.held.len() < 50, "{}", groups.held.len());
+        assert!(Arc::ptr_eq(&first, &groups.share(home(1))));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! watch ─► listed, changed, confirm ──┐
-//! responses ─► learn, learn_nobody ───┴─► sharded maps by claim ─► per-core copies ─► look_up
+//! responses ─► learn, cache_not_found ┴─► sharded maps by claim ─► per-core copies ─► look_up
 //! ```
 //! Writers are serialized. A reader waits for a writer only if both use the same shard. A lookup touches two memory
 //! locations: the claim's slot in a hash table, and the tenant's resolution with its strings. The table does not copy
@@ -57,8 +57,8 @@ const UNHEARD: i64 = i64::MIN;
 pub struct Cache {
     shards: Box<[Shard]>,
     near: LocalCache,
-    nobodies: RwLock<HashMap<Box<str>, Stamp>>,
-    /// A fast hasher for the shards, whose keys are only claims that the registry has accepted. The keys of `nobodies`
+    not_found: RwLock<HashMap<Box<str>, Stamp>>,
+    /// A fast hasher for the shards, whose keys are only claims that the registry has accepted. The keys of `not_found`
     /// come from untrusted requests, so that map uses the standard library's collision-resistant hasher instead.
     hasher: DefaultHashBuilder,
     clock: Clock,
@@ -81,14 +81,14 @@ pub enum InsertOutcome {
     Taken,
     /// The response was not stored, because the cache has newer data. The value is the cached entry for the requested
     /// claim: a tenant (`Some(Some(_))`), "not found" (`Some(None)`), or no entry (`None`).
-    Overtaken(Option<Option<Arc<Resolution>>>),
+    Outdated(Option<Option<Arc<Resolution>>>),
 }
 
 /// The state that only writers use. Its lock serializes all changes.
 #[derive(Default)]
 struct WriterState {
     tenants: TenantIndex,
-    homes: GroupInterner,
+    groups: GroupInterner,
     /// The revision that the watch has reached. Zero until the watch has finished listing all tenants.
     watched: u64,
     /// Tenants seen in a listing that is under way.
@@ -100,7 +100,7 @@ impl Default for Cache {
         Cache {
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
             near: LocalCache::default(),
-            nobodies: RwLock::default(),
+            not_found: RwLock::default(),
             hasher: DefaultHashBuilder::default(),
             clock: Clock::begin(),
             confirmed: AtomicI64::new(UNHEARD),
@@ -134,7 +134,7 @@ impl Cache {
         if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
             return stamp.classify(Some(known), confirmed, now);
         }
-        match self.nobodies.read().get(key) {
+        match self.not_found.read().get(key) {
             Some(stamp) => stamp.classify(None, confirmed, now),
             None => Lookup::Ask { fallback: None },
         }
@@ -143,7 +143,7 @@ impl Cache {
     /// Parses a resolution and interns its group's endpoints.
     pub fn read(&self, wire: v1::Resolution) -> Result<Arc<Resolution>, Error> {
         let mut resolution = Resolution::try_from(wire)?;
-        resolution.home = self.writing.lock().homes.share(resolution.home);
+        resolution.home = self.writing.lock().groups.share(resolution.home);
         Ok(Arc::new(resolution))
     }
 
@@ -163,11 +163,11 @@ impl Cache {
         }
         let known = self.entry(selector.key()).map(|held| Some(held.known));
         let nobody = || self.nobody(selector.key()).filter(|stamp| !stamp.is_refusal());
-        InsertOutcome::Overtaken(known.or_else(|| nobody().map(|_| None)))
+        InsertOutcome::Outdated(known.or_else(|| nobody().map(|_| None)))
     }
 
     /// Caches a "not found" response that was current at `revision`. Pass zero if the response had no revision.
-    pub fn learn_nobody(&self, selector: &Selector, revision: u64, as_of: Instant) {
+    pub fn cache_not_found(&self, selector: &Selector, revision: u64, as_of: Instant) {
         let mut writing = self.writing.lock();
         let key = selector.key();
         let held = self.entry(key);
@@ -176,7 +176,7 @@ impl Cache {
             return;
         }
         let stamp = Stamp::new(revision, self.clock.at(as_of), writing.guards(revision));
-        self.put_nobody(key, stamp);
+        self.put_not_found(key, stamp);
         if let Some(Entry { known, .. }) = held {
             self.take_out(key);
             self.leave(&mut writing, &known);
@@ -187,7 +187,7 @@ impl Cache {
     /// node.
     pub fn refuse_older(&self, selector: &Selector, revision: u64) {
         let _writing = self.writing.lock();
-        self.put_nobody(selector.key(), Stamp::refusal(revision));
+        self.put_not_found(selector.key(), Stamp::refusal(revision));
     }
 
     /// Call this when the resolution `former` has turned out to be outdated. Removes the tenant that is cached for the
@@ -256,7 +256,7 @@ impl Cache {
         for tenant in &missing {
             self.remove(&mut writing, tenant, revision);
         }
-        self.nobodies.write().clear();
+        self.not_found.write().clear();
         writing.watched = revision;
         self.hear(&mut writing, revision, now);
         missing
@@ -302,7 +302,7 @@ impl Cache {
     #[cfg(feature = "metrics")]
     pub fn len(&self) -> usize {
         let claims: usize = self.shards.iter().map(|shard| shard.read().len()).sum();
-        claims + self.nobodies.read().len()
+        claims + self.not_found.read().len()
     }
 
     /// The last time at which the watch confirmed that it was up to date.
@@ -334,8 +334,8 @@ impl Cache {
         for (at, name) in resolution.strings.names() {
             let (known, stamp) = (resolution.clone(), stamp.at(at));
             let former = self.put_in(name, Entry { known, stamp });
-            if !self.nobodies.read().is_empty() {
-                self.nobodies.write().remove(name);
+            if !self.not_found.read().is_empty() {
+                self.not_found.write().remove(name);
             }
             if let Some(Entry { known: other, .. }) = former
                 && other.tenant != resolution.tenant
@@ -405,16 +405,16 @@ impl Cache {
         Some(entry.clone())
     }
 
-    fn put_nobody(&self, key: &str, stamp: Stamp) {
-        let mut nobodies = self.nobodies.write();
-        if nobodies.len() >= NOBODIES_MAX {
-            nobodies.clear();
+    fn put_not_found(&self, key: &str, stamp: Stamp) {
+        let mut not_found = self.not_found.write();
+        if not_found.len() >= NOBODIES_MAX {
+            not_found.clear();
         }
-        nobodies.insert(key.into(), stamp);
+        not_found.insert(key.into(), stamp);
     }
 
     fn nobody(&self, key: &str) -> Option<Stamp> {
-        self.nobodies.read().get(key).copied()
+        self.not_found.read().get(key).copied()
     }
 
     /// Inserts an entry and returns the one that it replaces.

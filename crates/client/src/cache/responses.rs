@@ -30,9 +30,9 @@ pub(crate) fn found(
     match cache.learn(selector, resolution.clone(), revision, as_of) {
         InsertOutcome::Taken => Ok(resolution),
         // The node is lagging, so use the newer cached data.
-        InsertOutcome::Overtaken(Some(Some(known))) => Ok(known),
-        InsertOutcome::Overtaken(Some(None)) => Err(unknown(selector)),
-        InsertOutcome::Overtaken(None) => Err(Error::Superseded { tenant: resolution.tenant.to_string() }),
+        InsertOutcome::Outdated(Some(Some(known))) => Ok(known),
+        InsertOutcome::Outdated(Some(None)) => Err(unknown(selector)),
+        InsertOutcome::Outdated(None) => Err(Error::Superseded { tenant: resolution.tenant.to_string() }),
     }
 }
 
@@ -56,12 +56,12 @@ pub(crate) fn refused(
     if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
         return match cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) | Lookup::Closed(known) | Lookup::Ask { fallback: Some(known) } => Ok(known),
-            Lookup::Nobody | Lookup::Ask { fallback: None } => Err(error),
+            Lookup::NotFound | Lookup::Ask { fallback: None } => Err(error),
         };
     }
     let revision = revision.unwrap_or_default();
     if reason == Some(ErrorReason::TenantNotFound) {
-        cache.learn_nobody(selector, revision, requested_at);
+        cache.cache_not_found(selector, revision, requested_at);
     } else {
         cache.refuse_older(selector, revision);
     }

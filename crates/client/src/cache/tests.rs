@@ -174,17 +174,17 @@ fn relisting_keeps_the_lease_and_grace_period_of_an_unchanged_tenant() {
 #[test]
 fn not_found_is_cached_briefly_and_ordered_by_revision() {
     let (cache, now) = (Cache::default(), Instant::now());
-    cache.learn_nobody(&slug(1), 5, now);
-    assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE), Lookup::Nobody);
+    cache.cache_not_found(&slug(1), 5, now);
+    assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE), Lookup::NotFound);
     assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE + Duration::from_millis(1)), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 4), 4, now);
-    assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody, "an older response must be ignored");
+    assert_eq!(cache.look_up(&slug(1), now), Lookup::NotFound, "an older response must be ignored");
     cache.learn(&slug(1), resolution(1, State::Active, 6), 6, now);
     assert!(is_fresh(&cache, 1, now));
-    cache.learn_nobody(&slug(1), 5, now);
+    cache.cache_not_found(&slug(1), 5, now);
     assert!(is_fresh(&cache, 1, now), "an older not-found response must be ignored");
-    cache.learn_nobody(&slug(1), 7, now);
-    assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody);
+    cache.cache_not_found(&slug(1), 7, now);
+    assert_eq!(cache.look_up(&slug(1), now), Lookup::NotFound);
 }
 
 #[test]
@@ -228,9 +228,9 @@ fn not_found_entries_are_bounded() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Active, 3), 3, now);
     for n in 0..NOBODIES_MAX + 10 {
-        cache.learn_nobody(&Selector::domain(&format!("h{n}.example")).unwrap(), 5, now);
+        cache.cache_not_found(&Selector::domain(&format!("h{n}.example")).unwrap(), 5, now);
     }
-    let held = cache.nobodies.read().len();
+    let held = cache.not_found.read().len();
     assert!(held <= NOBODIES_MAX, "{held}");
     assert!(is_fresh(&cache, 1, now));
 }
@@ -240,11 +240,11 @@ fn inserting_an_outdated_response_returns_the_newer_entry() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (new, old) = (resolution(1, State::Active, 9), resolution(1, State::Active, 5));
     assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), InsertOutcome::Taken);
-    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(Some(new))));
-    cache.learn_nobody(&slug(1), 11, now);
-    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(None)));
+    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Outdated(Some(Some(new))));
+    cache.cache_not_found(&slug(1), 11, now);
+    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Outdated(Some(None)));
     // The requested claim has no entry at all.
-    assert_eq!(cache.learn(&slug(2), old, 7, now), InsertOutcome::Overtaken(None));
+    assert_eq!(cache.learn(&slug(2), old, 7, now), InsertOutcome::Outdated(None));
 }
 
 #[test]
@@ -279,8 +279,8 @@ fn claim_resolves_to_its_latest_owner() {
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
     assert_eq!(held.slug(), "s3");
-    cache.learn_nobody(&domain, 16, now);
-    cache.learn_nobody(&slug(3), 16, now);
+    cache.cache_not_found(&domain, 16, now);
+    cache.cache_not_found(&slug(3), 16, now);
     assert!(cache.writing.lock().tenants.ids().next().is_none(), "a tenant without claims is still indexed");
 }
 

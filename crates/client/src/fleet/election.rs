@@ -20,7 +20,7 @@ const CACHE_POLL: Duration = Duration::from_millis(10);
 /// The interval between two calls to the registry, if the cache has no current entry.
 const REGISTRY_POLL: Duration = Duration::from_millis(200);
 
-type Found = (Source, Result<Arc<Resolution>, Error>);
+type SourcedResolution = (Source, Result<Arc<Resolution>, Error>);
 
 pub(super) fn is_under_way<T>(found: &Result<T, Error>) -> bool {
     matches!(found, Err(Error::NotServing { state, .. }) if state == CHANGING_PRIMARY || state == SWITCHING)
@@ -32,7 +32,11 @@ fn is_switching<T>(found: &Result<T, Error>) -> bool {
 
 impl Fleet {
     /// Keeps resolving the tenant until the election or the switch is over, or until the deadline passes.
-    pub(super) async fn wait_for_primary(&self, selector: &Selector, mut found: Found) -> Found {
+    pub(super) async fn wait_for_primary(
+        &self,
+        selector: &Selector,
+        mut found: SourcedResolution,
+    ) -> SourcedResolution {
         let mut deadline = self.deadline();
         while is_under_way(&found.1) && deadline.may_wait(is_switching(&found.1), Instant::now()) {
             let is_cached = matches!(found.0, Source::Memory);

@@ -234,7 +234,7 @@ impl Fleet {
             return self.without_answer(selector, unanswered());
         };
         // Check again, because the caller that we waited for may have found the registry unreachable.
-        if let (CallPermit::Anybody, Err(fallback)) = (leave, self.leave(selector)) {
+        if let (CallPermit::Unrestricted, Err(fallback)) = (leave, self.leave(selector)) {
             return (Source::Fallback, Ok(fallback));
         }
         if let Some(settled) = self.remembered(selector) {
@@ -265,7 +265,7 @@ impl Fleet {
         match self.inner.cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) => (Source::Memory, Ok(known)),
             Lookup::Closed(known) => (Source::Memory, Err(known.not_serving())),
-            Lookup::Nobody => (Source::Memory, Err(unknown(selector))),
+            Lookup::NotFound => (Source::Memory, Err(unknown(selector))),
             Lookup::Ask { fallback: Some(fallback) } => (Source::Fallback, Ok(fallback)),
             Lookup::Ask { fallback: None } => {
                 match self.inner.offline.as_ref().and_then(|offline| offline.resolve(selector)) {
@@ -288,7 +288,7 @@ impl Fleet {
         let now = Instant::now();
         match self.inner.cache.look_up(selector, now) {
             Lookup::Ask { fallback: Some(fallback) } => self.inner.away.leave(now).ok_or(fallback),
-            _ => Ok(CallPermit::Anybody),
+            _ => Ok(CallPermit::Unrestricted),
         }
     }
 
@@ -376,7 +376,7 @@ impl Fleet {
         let acks = held.iter().map(|one| {
             // This is best effort. If the report is lost, the registry assumes that this process still uses the
             // password. The next password rotation then has to wait for its full grace period.
-            acknowledge::say(&self.inner.api, one, FINAL_REPORT_TIMEOUT)
+            acknowledge::send_acknowledgement(&self.inner.api, one, FINAL_REPORT_TIMEOUT)
         });
         futures::future::join_all(acks).await;
     }
@@ -389,7 +389,7 @@ impl Fleet {
         match self.inner.cache.look_up_now(selector) {
             Lookup::Fresh(known) => Some(Ok(known)),
             Lookup::Closed(known) => Some(Err(known.not_serving())),
-            Lookup::Nobody => Some(Err(unknown(selector))),
+            Lookup::NotFound => Some(Err(unknown(selector))),
             Lookup::Ask { .. } => None,
         }
     }

@@ -19,7 +19,7 @@ pub(crate) struct Reachability(Mutex<Option<Instant>>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallPermit {
     /// The registry is believed to be reachable, so any caller may call it.
-    Anybody,
+    Unrestricted,
     /// The registry is unreachable, and this caller probes it.
     One,
 }
@@ -35,7 +35,7 @@ impl Reachability {
                 *next = Some(now + PROBE);
                 Some(CallPermit::One)
             }
-            None => Some(CallPermit::Anybody),
+            None => Some(CallPermit::Unrestricted),
         }
     }
 
@@ -56,13 +56,13 @@ mod tests {
     fn one_caller_probes_at_a_time_while_the_registry_is_unreachable() {
         let (away, began) = (Reachability::default(), Instant::now());
         let leave = |ms| away.leave(began + Duration::from_millis(ms));
-        assert_eq!([leave(0), leave(0)], [Some(CallPermit::Anybody); 2]);
+        assert_eq!([leave(0), leave(0)], [Some(CallPermit::Unrestricted); 2]);
         away.silent(began);
         assert_eq!(leave(999), None);
         assert_eq!(leave(1_000), Some(CallPermit::One), "one caller probes");
         assert_eq!([leave(1_001), leave(4_999)], [None; 2], "other callers use a fallback during the probe");
         assert_eq!(leave(5_000), Some(CallPermit::One), "a new probe starts after the first one times out");
         away.answered();
-        assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Anybody); 2]);
+        assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Unrestricted); 2]);
     }
 }

@@ -28,9 +28,9 @@ pub(super) enum RenewalLock {
     Ours {
         _lock: File,
     },
-    Anothers,
+    HeldByOther,
     /// The files cannot be written, so a renewed certificate is kept only in memory.
-    Nobodys,
+    Unwritable,
 }
 
 impl IdentityFiles {
@@ -64,8 +64,8 @@ impl IdentityFiles {
             |why: &str| Error::Invalid { what: "identity", why: format!("{} {why}", self.chain.display()) };
         let _lock = match self.renewal_lock() {
             RenewalLock::Ours { _lock: lock } => lock,
-            RenewalLock::Anothers => return Ok(()),
-            RenewalLock::Nobodys => {
+            RenewalLock::HeldByOther => return Ok(()),
+            RenewalLock::Unwritable => {
                 return Err(refused(
                     "cannot be replaced; keep certificate and key in two files, in a writable folder",
                 ));
@@ -98,7 +98,7 @@ impl IdentityFiles {
         if fs::canonicalize(&self.chain)
             .is_ok_and(|chain| fs::canonicalize(&self.key).is_ok_and(|key| key == chain))
         {
-            return RenewalLock::Nobodys;
+            return RenewalLock::Unwritable;
         }
         let mut path = self.chain.clone().into_os_string();
         path.push(".lock");
@@ -115,10 +115,10 @@ impl IdentityFiles {
         let locked = opened.map_err(TryLockError::Error).and_then(|file| file.try_lock().map(|()| file));
         match locked {
             Ok(file) => RenewalLock::Ours { _lock: file },
-            Err(TryLockError::WouldBlock) => RenewalLock::Anothers,
+            Err(TryLockError::WouldBlock) => RenewalLock::HeldByOther,
             Err(TryLockError::Error(error)) => {
                 warn!(%error, chain = %self.chain.display(), "a renewed certificate cannot be saved to disk");
-                RenewalLock::Nobodys
+                RenewalLock::Unwritable
             }
         }
     }

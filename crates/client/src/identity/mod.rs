@@ -153,7 +153,7 @@ pub(crate) async fn renew(
     files: Option<&IdentityFiles>,
 ) -> Result<RenewalOutcome, Error> {
     // Hold the lock until the files are written, so that one process renews and the other processes load its result.
-    let renewal_lock = files.map_or(RenewalLock::Nobodys, IdentityFiles::renewal_lock);
+    let renewal_lock = files.map_or(RenewalLock::Unwritable, IdentityFiles::renewal_lock);
     if let Some(files) = files {
         match files.take_newer(credentials) {
             Ok(true) => return Ok(RenewalOutcome::Taken),
@@ -161,7 +161,7 @@ pub(crate) async fn renew(
             // The certificate in memory is still valid, and can authenticate the renewal.
             Err(error) => warn!(%error, "the certificate on disk cannot be used"),
         }
-        if matches!(renewal_lock, RenewalLock::Anothers) {
+        if matches!(renewal_lock, RenewalLock::HeldByOther) {
             return Ok(RenewalOutcome::Later);
         }
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
             one = final_report => one,
         };
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
-        while let Err(error) = say(&api, &one, TIMEOUT).await {
+        while let Err(error) = send_acknowledgement(&api, &one, TIMEOUT).await {
             let pause = backoff.next_pause();
             // A rejected request would be rejected again, so drop it. Other errors may be temporary.
             let is_nodes_fault =
@@ -61,7 +61,11 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
 }
 
 /// Sends one acknowledgement.
-pub(crate) async fn say(api: &Api, one: &Acknowledgement, timeout: Duration) -> Result<(), Error> {
+pub(crate) async fn send_acknowledgement(
+    api: &Api,
+    one: &Acknowledgement,
+    timeout: Duration,
+) -> Result<(), Error> {
     let mut request = Request::new(AcknowledgeCredentialRequest {
         tenant_id: one.tenant.to_string(),
         version: one.version,

@@ -34,7 +34,7 @@ pub(crate) struct Acknowledgement {
 pub(crate) struct CredentialTracker {
     instance: Arc<str>,
     remembered_max: usize,
-    book: Arc<Mutex<TrackerState>>,
+    state: Arc<Mutex<TrackerState>>,
     ack_sender: UnboundedSender<Acknowledgement>,
     ended: Arc<Notify>,
 }
@@ -83,7 +83,7 @@ impl CredentialTracker {
         CredentialTracker {
             instance: instance.into(),
             remembered_max,
-            book: Arc::default(),
+            state: Arc::default(),
             ack_sender,
             ended: Arc::default(),
         }
@@ -91,15 +91,15 @@ impl CredentialTracker {
 
     /// The instance name under which to fetch a tenant's credential. It is stable while the tenant has a lease.
     pub(crate) fn instance(&self, tenant: &TenantId) -> String {
-        let book = self.book.lock();
-        self.name(book.tenants.get(tenant).map_or(0, |versions| versions.generation))
+        let state = self.state.lock();
+        self.name(state.tenants.get(tenant).map_or(0, |versions| versions.generation))
     }
 
     /// Leases a version. Returns `None` if a later rank is known.
     pub(super) fn lease(&self, tenant: &TenantId, rank: Rank) -> Option<CredentialLease> {
-        let mut book = self.book.lock();
-        let generation = book.final_reports;
-        let versions = book.tenants.entry(tenant.clone()).or_insert_with(|| TenantVersions {
+        let mut state = self.state.lock();
+        let generation = state.final_reports;
+        let versions = state.tenants.entry(tenant.clone()).or_insert_with(|| TenantVersions {
             acknowledged: rank.2,
             generation,
             ..TenantVersions::default()
@@ -114,8 +114,8 @@ impl CredentialTracker {
     }
 
     /// Records the tenant's current rank.
-    pub(super) fn hear(&self, tenant: &TenantId, rank: Rank) {
-        if let Some(versions) = self.book.lock().tenants.get_mut(tenant) {
+    pub(super) fn record_rank(&self, tenant: &TenantId, rank: Rank) {
+        if let Some(versions) = self.state.lock().tenants.get_mut(tenant) {
             versions.newest = versions.newest.max(rank);
             self.say(tenant, versions);
         }
@@ -123,7 +123,7 @@ impl CredentialTracker {
 
     /// Whether the number of tracked tenants is more than twice `remembered_max`.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.book.lock().tenants.len() / 2 > self.remembered_max
+        self.state.lock().tenants.len() / 2 > self.remembered_max
     }
 
     /// Waits until too many tenants are tracked. Then forgets one tenant, and returns the final report for it. The
@@ -152,29 +152,29 @@ impl CredentialTracker {
     }
 
     fn forget_one(&self) -> Option<Acknowledgement> {
-        let mut book = self.book.lock();
-        book.final_report = None;
-        let remembered = book.tenants.len();
+        let mut state = self.state.lock();
+        state.final_report = None;
+        let remembered = state.tenants.len();
         if remembered <= self.remembered_max {
             return None;
         }
-        let resting = book.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
+        let resting = state.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
         let tenant = resting.min_by_key(|(_, versions)| versions.ended)?.0.clone();
-        let versions = book.tenants.remove(&tenant)?;
+        let versions = state.tenants.remove(&tenant)?;
         // The map can grow large while the registry is unreachable, because final reports cannot be delivered then.
-        book.tenants.shrink_to(remembered + remembered / 2);
-        book.final_reports += 1;
-        book.final_report = Some(self.behind(tenant, &versions));
-        book.final_report.clone()
+        state.tenants.shrink_to(remembered + remembered / 2);
+        state.final_reports += 1;
+        state.final_report = Some(self.behind(tenant, &versions));
+        state.final_report.clone()
     }
 
     fn take_if_idle(&self) -> Option<Vec<Acknowledgement>> {
-        let mut book = self.book.lock();
-        if book.tenants.values().any(|versions| !versions.leases.is_empty()) {
+        let mut state = self.state.lock();
+        if state.tenants.values().any(|versions| !versions.leases.is_empty()) {
             return None;
         }
-        let final_report = book.final_report.take();
-        let all = book.tenants.drain();
+        let final_report = state.final_report.take();
+        let all = state.tenants.drain();
         let all = all.map(|(tenant, versions)| self.behind(tenant, &versions));
         Some(all.chain(final_report).collect())
     }
@@ -210,17 +210,17 @@ impl CredentialTracker {
 impl CredentialLease {
     /// Whether this lease has the tenant's highest known rank.
     pub(super) fn is_newest(&self) -> bool {
-        let book = self.held.book.lock();
-        book.tenants.get(&self.tenant).is_some_and(|versions| versions.newest == self.rank)
+        let state = self.held.state.lock();
+        state.tenants.get(&self.tenant).is_some_and(|versions| versions.newest == self.rank)
     }
 }
 
 impl Drop for CredentialLease {
     fn drop(&mut self) {
-        let mut book = self.held.book.lock();
-        book.ends += 1;
-        let ends = book.ends;
-        if let Some(versions) = book.tenants.get_mut(&self.tenant) {
+        let mut state = self.held.state.lock();
+        state.ends += 1;
+        let ends = state.ends;
+        if let Some(versions) = state.tenants.get_mut(&self.tenant) {
             versions.ended = ends;
             if let Some(at) = versions.leases.iter().position(|rank| *rank == self.rank) {
                 versions.leases.swap_remove(at);
@@ -254,7 +254,7 @@ mod tests {
     fn version_is_acknowledged_once_after_all_earlier_leases_end() {
         let (held, mut acks, tenant) = held();
         let (one, two) = (held.lease(&tenant, v(1)).unwrap(), held.lease(&tenant, v(1)).unwrap());
-        held.hear(&tenant, v(2));
+        held.record_rank(&tenant, v(2));
         assert!(!one.is_newest());
         drop(one);
         let newer = held.lease(&tenant, v(2)).unwrap();
@@ -264,19 +264,19 @@ mod tests {
         assert_eq!(acks.try_recv().unwrap().version, 2);
         assert!(newer.is_newest());
         drop(newer);
-        held.hear(&tenant, v(2));
+        held.record_rank(&tenant, v(2));
         assert!(acks.try_recv().is_err(), "the version was acknowledged twice");
-        held.hear(&tenant, (1, 2, 2));
+        held.record_rank(&tenant, (1, 2, 2));
         assert!(acks.try_recv().is_err(), "a failover does not change the credential");
     }
 
     #[tokio::test]
     async fn new_version_is_acknowledged_at_once_for_a_tracked_tenant_without_leases() {
         let (held, mut acks, tenant) = held();
-        held.hear(&tenant, v(7));
+        held.record_rank(&tenant, v(7));
         assert!(acks.try_recv().is_err(), "an untracked tenant must not be acknowledged");
         drop(held.lease(&tenant, v(7)));
-        held.hear(&tenant, v(8));
+        held.record_rank(&tenant, v(8));
         assert_eq!(acks.try_recv().unwrap().version, 8);
         let in_use = held.lease(&tenant, v(8)).unwrap();
         assert!(held.take_if_idle().is_none(), "a lease is still held");
@@ -298,13 +298,13 @@ mod tests {
         assert_eq!(held.forget_one(), Some(ack_of(&c, 6, "p")));
         assert_eq!(held.forget_one(), Some(ack_of(&d, 6, "p")));
         assert_eq!(held.forget_one(), None, "two tenants are within the limit");
-        held.hear(&c, v(6));
+        held.record_rank(&c, v(6));
         assert!(acks.try_recv().is_err(), "the tenant is no longer tracked");
 
         let back = held.lease(&d, v(5));
         assert_eq!([held.instance(&a), held.instance(&d)], ["p", "p.2"]);
         assert_eq!(held.forget_one(), Some(ack_of(&b, 6, "p")));
-        held.hear(&d, v(6));
+        held.record_rank(&d, v(6));
         drop((back, in_use));
         assert_eq!(acks.try_recv(), Ok(ack_of(&d, 6, "p.2")));
         let all = held.take_if_idle().unwrap();

@@ -22,7 +22,7 @@ use crate::{Error, error::status::unanswered};
 pub(super) enum WaitReason {
     #[default]
     Credential,
-    Room,
+    Capacity,
 }
 
 /// The source of a new pool's share of the connection budget.
@@ -42,13 +42,13 @@ impl Pools {
         waits();
         self.account.tally.record_capacity_wait();
         let made = timeout(self.limits.patience, self.free_capacity()).await;
-        made.map_err(|_| self.waited_in_vain(WaitReason::Room))
+        made.map_err(|_| self.waited_in_vain(WaitReason::Capacity))
     }
 
     pub(super) fn waited_in_vain(&self, lack: WaitReason) -> Error {
         match lack {
             WaitReason::Credential => unanswered(),
-            WaitReason::Room => Error::Exhausted { connections_max: self.limits.connections_max },
+            WaitReason::Capacity => Error::Exhausted { connections_max: self.limits.connections_max },
         }
     }
 
@@ -57,15 +57,15 @@ impl Pools {
     /// The time spent waiting for `eviction_lock` counts towards this limit. Otherwise, when all pools stay busy, each
     /// caller in turn would hold the lock for the full duration, and the callers at the end of the queue would time
     /// out.
-    pub(super) fn a_while(&self) -> Duration {
+    pub(super) fn idle_wait(&self) -> Duration {
         self.limits.patience / 10
     }
 
     /// Evicts pools and transfers their shares directly to the caller. If the shares went back to the budget first, a
     /// later caller could take them.
     async fn free_capacity(&self) -> Share {
-        let a_while = self.a_while();
-        let until = Instant::now() + a_while;
+        let idle_wait = self.idle_wait();
+        let until = Instant::now() + idle_wait;
         let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
         // The pools of another `Fleet` in this process may have smaller shares, so several evictions may be needed to
         // free enough connections.
@@ -74,7 +74,7 @@ impl Pools {
             let is_first = shutting.is_empty();
             let next = async {
                 if !is_first {
-                    sleep(a_while).await;
+                    sleep(idle_wait).await;
                 }
                 // The first evicted pool may be slow to close. Meanwhile evict further pools, but only idle ones.
                 self.find_capacity(is_first.then_some(until), &mut closed).await

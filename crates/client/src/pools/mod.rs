@@ -282,7 +282,7 @@ impl Pools {
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Close the tenant's outdated pools. The watch normally does this, but the `Fleet` may run without a watch.
         self.leave(&resolution.tenant, key.rank);
-        let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
+        let share = Arc::new(self.share(|| flight.note(WaitReason::Capacity)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
         let pool = self.lazy(options, time, key.target.access, &abandoned, &gate);
         let open = OpenPool {
@@ -341,7 +341,7 @@ impl Pools {
         } else {
             self.gone(&resolution.tenant);
         }
-        self.held.hear(&resolution.tenant, rank);
+        self.held.record_rank(&resolution.tenant, rank);
     }
 
     /// Sets the root certificates that verify new connections to the cluster's own servers. Open connections are not
@@ -390,7 +390,7 @@ impl Pools {
     fn abandon(&self, pools: impl IntoIterator<Item = EvictedPool<OpenPool>>) {
         for one in pools {
             self.account.tally.supersedes();
-            connections::abandon(one.pool, self.a_while());
+            connections::abandon(one.pool, self.idle_wait());
         }
     }
 
@@ -399,9 +399,9 @@ impl Pools {
     fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
-        // A caller that needs capacity waits `a_while()` for an idle pool, and then evicts a busy pool. Make the
+        // A caller that needs capacity waits `idle_wait()` for an idle pool, and then evicts a busy pool. Make the
         // draining pool evictable after half that time, so that it is evicted before any busy pool.
-        let in_hand_until = Instant::now() + self.a_while() / 2;
+        let in_hand_until = Instant::now() + self.idle_wait() / 2;
         self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
             // Wait until the timeout or until the `Fleet` is closed. Then close the pool, unless it was already

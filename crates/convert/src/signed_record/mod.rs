@@ -79,7 +79,7 @@ pub enum Error {
     #[error("it has no certificate, so its signer is unknown")]
     NoCertificate,
     #[error(transparent)]
-    Absurd(#[from] NumberOutOfRange),
+    OutOfRange(#[from] NumberOutOfRange),
     #[error(
         "the signer's certificate was not issued by this cluster's CA, or was not valid at the time of signing: {0}"
     )]

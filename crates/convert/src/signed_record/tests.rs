@@ -176,7 +176,7 @@ fn a_signed_record_with_an_out_of_range_number_is_refused() {
     assert!(open_at(NUMBER_MAX).is_ok());
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
         let refused = open_at(absurd).unwrap_err();
-        assert!(matches!(refused, Error::Absurd(_)), "{refused}");
+        assert!(matches!(refused, Error::OutOfRange(_)), "{refused}");
         let message = refused.to_string();
         assert!(message.contains("revision") && message.contains(&absurd.to_string()), "{message}");
     }

@@ -25,8 +25,8 @@ pub(super) async fn versions(
     let found = baseline::read(session, channel, &request.order()).await;
     sqlx::raw_sql("ROLLBACK").execute(session).await?;
     match found? {
-        baseline::Found::Files { versions, .. } => Ok(Versions(versions)),
-        baseline::Found::Ledger(ledger) => ledger.versions(&channel.versions),
+        baseline::AppliedMigrations::Files { versions, .. } => Ok(Versions(versions)),
+        baseline::AppliedMigrations::Ledger(ledger) => ledger.versions(&channel.versions),
     }
 }
 

@@ -141,7 +141,7 @@ pub(super) enum Outcome {
 /// How the clients' pause ended.
 enum Ending {
     Complete,
-    CalledOff,
+    Cancelled,
     /// The attempt was interrupted after this long, while a statement was running.
     CutShort(Duration),
 }
@@ -280,7 +280,7 @@ impl Attempts {
         };
         match has_all {
             Some(true) => {}
-            Some(false) => return Ok(Ending::CalledOff),
+            Some(false) => return Ok(Ending::Cancelled),
             None => return Ok(Ending::CutShort(began.elapsed())),
         }
         // `max_pause` does not apply from here on. Only one commit is left, and that is quicker than calling the

@@ -17,7 +17,7 @@ use crate::identifiers::tenants_own;
 pub const UNKNOWN: &str = "SCHEMA_UNKNOWN";
 
 /// The migrations that are already applied in a dump.
-pub(crate) enum Found<'a> {
+pub(crate) enum AppliedMigrations<'a> {
     /// The dump came from Reeve, and has a ledger of its own.
     Ledger(Ledger),
     Files {
@@ -35,13 +35,15 @@ pub(crate) async fn read<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,
     order: &LoadDatabase,
-) -> Result<Found<'a>, Error> {
+) -> Result<AppliedMigrations<'a>, Error> {
     let newest = channel.versions.len() as u32;
     let beyond =
         |version| unknown(format!("it would be at version {version}, but the channel's newest is {newest}"));
     if let Some(version) = order.schema_version {
         return match version <= newest {
-            true => Ok(Found::Files { versions: (1..=version).collect(), repeatables: Vec::new() }),
+            true => {
+                Ok(AppliedMigrations::Files { versions: (1..=version).collect(), repeatables: Vec::new() })
+            }
             false => Err(beyond(version)),
         };
     }
@@ -65,10 +67,10 @@ pub(crate) async fn read<'a>(
             });
             return Err(unknown(format!("it has no migration history{}", place.unwrap_or_default())));
         }
-        None => (own, Found::Ledger(ledger)),
+        None => (own, AppliedMigrations::Ledger(ledger)),
         Some((versions, repeatables)) => match own.0.difference(&versions).next() {
             // The database was exported from Reeve, and the migration tool has applied more versions since then.
-            None => (Versions(versions.clone()), Found::Files { versions, repeatables }),
+            None => (Versions(versions.clone()), AppliedMigrations::Files { versions, repeatables }),
             Some(version) => {
                 return Err(unknown(format!(
                     "its two histories disagree: _reeve.schema_migrations has {}, and the history of {} does not",
@@ -97,8 +99,8 @@ pub async fn record(
 ) -> Result<(), Error> {
     let mut script = vec![ledger::CREATE.to_owned()];
     match read(session, channel, order).await? {
-        Found::Ledger(ledger) => script.extend(ledger.renumber(&channel.versions)?),
-        Found::Files { versions, repeatables } => {
+        AppliedMigrations::Ledger(ledger) => script.extend(ledger.renumber(&channel.versions)?),
+        AppliedMigrations::Files { versions, repeatables } => {
             script.push("DELETE FROM _reeve.schema_migrations".to_owned());
             script.push(ledger::record_versions(&channel.versions, &versions));
             script.extend(repeatables.into_iter().map(ledger::record_applied));

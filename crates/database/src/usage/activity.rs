@@ -8,7 +8,7 @@ use reeve_domain::machine::frozen_text;
 use reeve_proto::v1::{ActivityQuestion, ApplicationSessions, DatabaseSession, MemberActivity};
 use sqlx::{AssertSqlSafe, Row};
 
-use super::{tables, unsigned, whose};
+use super::{attribution, tables, unsigned};
 use crate::error::Error;
 use crate::redact;
 use crate::server::Server;
@@ -59,7 +59,7 @@ const MAY_CANCEL: &str = "(usename ~ $2 OR {is_old_login} AND backend_type = 'cl
     AND (current_setting('is_superuser')::bool OR usesysid NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)))";
 
 fn fill(server: &Server, sql: &str) -> AssertSqlSafe<String> {
-    whose::fill(server, &sql.replace("{may_cancel}", MAY_CANCEL))
+    attribution::fill(server, &sql.replace("{may_cancel}", MAY_CANCEL))
 }
 
 /// A regular expression that matches the tenant's two service logins and its personal logins. The migration role is

@@ -9,7 +9,7 @@ use reeve_domain::group::usage::holders::{Activity, DatabaseAge, Holder, HolderK
 use sqlx::Row;
 use sqlx::postgres::PgRow;
 
-use super::{unsigned, whose};
+use super::{attribution, unsigned};
 use crate::error::Error;
 use crate::identifiers::{self, Ident};
 use crate::marks::EMERGENCY_SESSION;
@@ -46,15 +46,17 @@ impl Tracker {
         let persistent: Vec<String> =
             self.note_waits(report, now).iter().map(|id| server.database(id)).collect();
         if report.databases.values().any(|load| load.lock_waits > 0) {
-            for row in
-                sqlx::query(whose::fill(server, LOCK_QUEUES)).bind(persistent).fetch_all(&mut session).await?
+            for row in sqlx::query(attribution::fill(server, LOCK_QUEUES))
+                .bind(persistent)
+                .fetch_all(&mut session)
+                .await?
             {
                 if let Some(tenant) = server.tenant_served_from(&text(&row, "datname")?) {
                     lock_blockers.insert(tenant, holder(&row, account)?);
                 }
             }
         }
-        let rows = sqlx::query(whose::fill(server, VACUUM_HOLDERS)).fetch_all(&mut session).await?;
+        let rows = sqlx::query(attribution::fill(server, VACUUM_HOLDERS)).fetch_all(&mut session).await?;
         let oldest: (String, i64, String, i64) = sqlx::query_as(OLDEST).fetch_one(&mut session).await?;
         server.release("postgres", session).await;
         Ok(Holders {

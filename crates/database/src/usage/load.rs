@@ -7,7 +7,7 @@ use reeve_domain::TenantId;
 use reeve_domain::group::usage::Load;
 use sqlx::Row;
 
-use super::{Sample, unsigned, whose};
+use super::{Sample, attribution, unsigned};
 use crate::error::Error;
 use crate::server::Server;
 
@@ -58,7 +58,7 @@ impl Sampler {
         let mut session = server.acquire("postgres").await?;
         let (used, limit, is_standby): (i64, i64, bool) =
             sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
-        let rows = sqlx::query(whose::fill(server, DATABASES)).fetch_all(&mut session).await?;
+        let rows = sqlx::query(attribution::fill(server, DATABASES)).fetch_all(&mut session).await?;
         let now = Instant::now();
         server.release("postgres", session).await;
 

@@ -1,6 +1,7 @@
 //! Measures the load and the sizes of tenants' databases, lists their sessions, and applies their limits.
 
 pub mod activity;
+pub(crate) mod attribution;
 pub mod dropped_statements;
 pub mod error_counters;
 pub mod holders;
@@ -13,7 +14,6 @@ pub mod statements;
 mod tables;
 pub mod temp_files;
 pub mod traffic;
-pub(crate) mod whose;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_domain::TenantId;
 
-use super::{unsigned, whose};
+use super::{attribution, unsigned};
 use crate::error::Error;
 use crate::server::Server;
 
@@ -43,8 +43,10 @@ pub fn sample_interval(threshold_ms: u32) -> Duration {
 
 /// The statements that are running now, and have reached the threshold.
 pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Error> {
-    let rows: Vec<(String, i32, i64, i64, bool, String)> =
-        sqlx::query_as(whose::fill(server, RUNNING)).bind(i64::from(threshold_ms)).fetch_all(server).await?;
+    let rows: Vec<(String, i32, i64, i64, bool, String)> = sqlx::query_as(attribution::fill(server, RUNNING))
+        .bind(i64::from(threshold_ms))
+        .fetch_all(server)
+        .await?;
     let runs =
         rows.into_iter().filter_map(|(database, pid, start_micros, duration_ms, waited_for_lock, text)| {
             Some(Run {

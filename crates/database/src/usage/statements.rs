@@ -11,7 +11,7 @@ use reeve_proto::v1::{MemberActivity, StatementStatistics};
 use sqlx::AssertSqlSafe;
 use tokio::sync::Mutex;
 
-use super::{own_statements, unsigned, whose};
+use super::{attribution, own_statements, unsigned};
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -148,7 +148,7 @@ pub async fn texts(
     ids: Vec<i64>,
 ) -> Result<BTreeMap<i64, String>, Error> {
     let name = server.database(tenant);
-    let mut texts: Vec<(i64, String)> = sqlx::query_as(whose::fill(server, SESSION_TEXTS))
+    let mut texts: Vec<(i64, String)> = sqlx::query_as(attribution::fill(server, SESSION_TEXTS))
         .bind(&name)
         .bind(ids.clone())
         .fetch_all(server)
@@ -235,5 +235,5 @@ async fn totals(
 }
 
 fn in_schema(server: &Server, query: &str, schema: &str) -> AssertSqlSafe<String> {
-    AssertSqlSafe(whose::fill(server, query).0.replace("{schema}", schema))
+    AssertSqlSafe(attribution::fill(server, query).0.replace("{schema}", schema))
 }

@@ -6,7 +6,7 @@ use reeve_domain::TenantId;
 use reeve_domain::monitoring::traffic::Reading;
 use sqlx::Row;
 
-use super::{unsigned, whose};
+use super::{attribution, unsigned};
 use crate::error::Error;
 use crate::server::{PROBE, Server, own_sessions};
 
@@ -15,7 +15,7 @@ const DATABASES: &str = include_str!("traffic.sql");
 /// Reads the databases of all tenants.
 pub async fn read(server: &Server) -> Result<BTreeMap<TenantId, Reading>, Error> {
     let mut session = server.acquire("postgres").await?;
-    let rows = sqlx::query(whose::fill(server, DATABASES)).bind(PROBE).fetch_all(&mut session).await?;
+    let rows = sqlx::query(attribution::fill(server, DATABASES)).bind(PROBE).fetch_all(&mut session).await?;
     server.release("postgres", session).await;
     let (own, mut readings) = (own_sessions::take(), BTreeMap::new());
     for row in rows {

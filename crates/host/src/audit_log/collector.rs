@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::follow::{Batch, Cursor};
-use super::interpret::{Found, Interpreter};
+use super::interpret::{Interpreted, Interpreter};
 use super::names::{self, Redactor};
 use super::spool::Spool;
 use super::{Auditing, Problem, Record, error_counts, now, now_ms};
@@ -212,7 +212,7 @@ impl Collector {
         mut redactor: Redactor<'_>,
         auditing: &Auditing,
     ) -> io::Result<bool> {
-        let (began, mut next, mut found) = (Instant::now(), self.state.clone(), Found::default());
+        let (began, mut next, mut found) = (Instant::now(), self.state.clone(), Interpreted::default());
         let mut batch = Batch::default();
         if !is_full {
             let folder = logs();

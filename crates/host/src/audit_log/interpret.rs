@@ -80,14 +80,14 @@ struct Session {
 
 /// The results of interpreting a batch of lines.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Interpreted {
     pub records: Vec<Record>,
     pub changed: HashMap<Scope, i64>,
     /// For each distinct denial, log gap or table access: its index in `records`, and how often it occurred.
     repeats: HashMap<u64, (usize, u32)>,
 }
 
-impl Found {
+impl Interpreted {
     /// Adds the record. If an equal record was already added, only raises that record's count, because any client can
     /// cause thousands of equal records.
     pub(super) fn push_counted(&mut self, record: Record) {
@@ -126,7 +126,7 @@ impl Interpreter {
         self.sessions.get(id).map(|session| session.is_own)
     }
 
-    pub(super) fn read(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Found) {
+    pub(super) fn read(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Interpreted) {
         self.last_ms = line.time_ms;
         let event = match &line.lost {
             Some(why) => {
@@ -171,7 +171,7 @@ impl Interpreter {
         }
     }
 
-    fn read_servers(&mut self, event: Event<'_>, found: &mut Found) {
+    fn read_servers(&mut self, event: Event<'_>, found: &mut Interpreted) {
         match event {
             Event::Started => self.sessions.clear(),
             Event::Reloaded(name, value) => {
@@ -195,7 +195,7 @@ impl Interpreter {
         event: Event<'_>,
         session: &mut Session,
         redactor: &mut Redactor<'_>,
-        found: &mut Found,
+        found: &mut Interpreted,
     ) {
         let is_agent = session.is_own && line.user == marks::SUPERUSER;
         // The agent's probes deliberately try what a tenant must not be able to do.
@@ -285,7 +285,13 @@ impl Interpreter {
         }
     }
 
-    fn log_in(&mut self, line: &Line, application_name: &str, session: &mut Session, found: &mut Found) {
+    fn log_in(
+        &mut self,
+        line: &Line,
+        application_name: &str,
+        session: &mut Session,
+        found: &mut Interpreted,
+    ) {
         if let Some(operation) = self.marks.accept(application_name) {
             (session.is_own, session.is_pooled) = (true, operation.is_empty());
             session.operation = operation;
@@ -330,7 +336,7 @@ impl Interpreter {
         }
     }
 
-    fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
+    fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Interpreted) {
         // In PostgreSQL's line, the statement's text cannot be separated from the name of the prepared statement.
         // pgaudit logs the text without that name. Clear the hashes, so that pgaudit's entry is not skipped as a
         // duplicate.
@@ -373,7 +379,7 @@ impl Interpreter {
 
 /// Records a failed authentication. Unfamiliar user and database names are hidden, because the client may have typed a
 /// password in their place.
-fn refuse_unauthenticated(line: &Line, found: &mut Found) {
+fn refuse_unauthenticated(line: &Line, found: &mut Interpreted) {
     if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
         return;
     }
@@ -442,7 +448,7 @@ fn record_nested(
     entry: &PgauditEntry,
     session: &mut Session,
     redactor: &mut Redactor<'_>,
-    found: &mut Found,
+    found: &mut Interpreted,
 ) {
     let (text, this) = (entry.text.as_str(), hash((&entry.statement_id, &entry.text)));
     if std::mem::replace(&mut session.last_entry, this) == this || session.logged_texts.contains(&hash(text))
@@ -465,7 +471,13 @@ fn record_nested(
     record_all(&base, session, text, &statements, found);
 }
 
-fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statement], found: &mut Found) {
+fn record_all(
+    base: &Record,
+    session: &Session,
+    text: &str,
+    statements: &[Statement],
+    found: &mut Interpreted,
+) {
     if statements.len() >= sql::STATEMENTS_MAX {
         let detail = format!("only the first {} statements of a query are recorded", sql::STATEMENTS_MAX);
         found.records.push(Problem::LogLost.record_from(base.clone(), detail));

@@ -39,7 +39,7 @@ pub enum HbaProbeResult {
     /// The rules admit the connection, and PostgreSQL asks for a password.
     AsksForPassword,
     /// The rules admit the connection without a password.
-    LetIn,
+    Admitted,
     /// PostgreSQL rejects the connection with this SQLSTATE.
     Refused(String),
 }
@@ -123,7 +123,7 @@ impl HbaProbe {
             }
             match Message::parse(&mut received)? {
                 None => {}
-                Some(Message::AuthenticationOk) => return Ok(Some(HbaProbeResult::LetIn)),
+                Some(Message::AuthenticationOk) => return Ok(Some(HbaProbeResult::Admitted)),
                 Some(Message::ErrorResponse(body)) => {
                     return Ok(Some(HbaProbeResult::Refused(sqlstate(&body))));
                 }

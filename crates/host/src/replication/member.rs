@@ -88,7 +88,7 @@ pub(super) struct Memory {
 /// The state that a member is trying to reach. The member's work is cancelled only when the goal changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Goal {
-    RunAlone,
+    RunAsSoleMember,
     Lead { epoch: u64 },
     Elect { epoch: u64 },
     Follow { epoch: u64, leader: String, reinit: u64 },
@@ -126,7 +126,7 @@ impl Member {
             (_, Some(leader)) => {
                 Goal::Follow { epoch, leader: leader.clone(), reinit: topology.reinit_revision }
             }
-            _ if self.runs_standalone(topology) => Goal::RunAlone,
+            _ if self.runs_standalone(topology) => Goal::RunAsSoleMember,
             _ => Goal::Lead { epoch },
         }
     }
@@ -142,7 +142,7 @@ impl Member {
     /// Starts a new goal. The member begins to report the new epoch only here, after all work for an older epoch has
     /// been cancelled.
     fn begin(&self, goal: &Goal, epoch: u64) {
-        if *goal != Goal::RunAlone {
+        if *goal != Goal::RunAsSoleMember {
             info!(?goal, "the group's topology has changed");
         }
         self.memory.lock().errors.clear();
@@ -154,11 +154,11 @@ impl Member {
     }
 
     async fn pursue(self: &Arc<Member>, goal: &Goal) -> Infallible {
-        if !matches!(goal, Goal::RunAlone | Goal::Lead { .. }) {
+        if !matches!(goal, Goal::RunAsSoleMember | Goal::Lead { .. }) {
             self.demote().await;
         }
         match goal {
-            Goal::RunAlone => self.run_standalone().await,
+            Goal::RunAsSoleMember => self.run_standalone().await,
             Goal::Lead { .. } => self.lead().await,
             Goal::Elect { .. } => self.take_part_in_election().await,
             Goal::Follow { .. } => self.follow().await,

@@ -8,7 +8,6 @@
 //!         └── heartbeats that standbys have flushed
 //! ```
 
-mod alone;
 mod health;
 mod lease;
 mod member;
@@ -17,6 +16,7 @@ mod primary;
 mod reverted;
 mod saved;
 mod slots;
+mod sole_member;
 mod standby;
 mod startup;
 mod streams;

@@ -27,9 +27,9 @@ pub(super) type StageCallback = Box<dyn Fn(&str, Duration) + Send + Sync>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RestartPolicy {
     #[default]
-    Nobody,
+    Never,
     Agents,
-    Everybody,
+    Always,
 }
 
 /// Settings of a fleet that is to be started.

@@ -105,7 +105,7 @@ impl Fleet {
                 self.wait_replicated(&group.name).await?;
             }
         }
-        self.wait_whole().await
+        self.wait_all_ready().await
     }
 
     /// Removes from `self.agents` each agent that the registry no longer lists in its group. The ports and the name of

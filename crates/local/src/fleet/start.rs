@@ -137,7 +137,7 @@ impl Fleet {
     }
 
     /// Waits until every node is a voter and every agent is ready.
-    pub async fn wait_whole(&self) -> Result<()> {
+    pub async fn wait_all_ready(&self) -> Result<()> {
         tokio::try_join!(self.wait_nodes(), self.wait_agents()).map(drop)
     }
 

@@ -17,9 +17,9 @@ pub(super) fn start(
     nodes: &[Arc<Node>],
     agents: &[Arc<Agent>],
 ) -> Option<JoinHandle<()>> {
-    let nodes = if restart == RestartPolicy::Everybody { nodes.to_vec() } else { Vec::new() };
+    let nodes = if restart == RestartPolicy::Always { nodes.to_vec() } else { Vec::new() };
     let agents = agents.to_vec();
-    (restart != RestartPolicy::Nobody).then(|| tokio::spawn(run(nodes, agents)))
+    (restart != RestartPolicy::Never).then(|| tokio::spawn(run(nodes, agents)))
 }
 
 async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {

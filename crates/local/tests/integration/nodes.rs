@@ -17,7 +17,7 @@ async fn three_nodes_survive_a_kill_a_partition_and_a_pause() -> Result<()> {
     let second = fleet.leader().await?.id();
     ensure!(first != second, "the killed node is still the leader");
     fleet.node(first)?.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
 
     // When the leader's links are cut, the others elect a new one.
     fleet.hops().set_around(&format!("n{second}"), ProxyMode::Cut);
@@ -33,13 +33,13 @@ async fn three_nodes_survive_a_kill_a_partition_and_a_pause() -> Result<()> {
         .await?;
     }
     fleet.hops().heal();
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
 
     let paused = fleet.leader().await?;
     paused.pause();
     fleet.token(reeve_client::v1::Role::Service, "while-paused", "", &[]).await?;
     paused.resume();
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     let dir = fleet.dir().to_owned();
     fleet.shutdown().await?;
     ensure!(!dir.exists(), "a temporary fleet's folder was not removed");
@@ -72,11 +72,11 @@ async fn fleet_grows_and_shrinks_and_keeps_its_members_after_a_restart() -> Resu
     };
     let mut fleet = start().await?;
     let added = fleet.add_node().await?.id();
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     ensure!(added == 3 && !fleet.can_grow(), "expected node 3 to use the last spare; added node {added}");
     ensure!(fleet.add_node().await.is_err(), "a fourth node was added without a spare");
     fleet.remove_node(1).await?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     ensure!(fleet.node(1).is_err() && fleet.hops().get("n2->n1").is_err());
     fleet.shutdown().await?;
     let fleet = start().await?;

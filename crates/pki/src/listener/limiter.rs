@@ -112,10 +112,10 @@ pub(crate) struct ConnectionPermits {
 /// Each variant holds its permits only to release them on drop.
 #[allow(dead_code, reason = "held, not read")]
 enum HeldPermit {
-    Shaking(KeyedPermit<IpAddr>),
+    Handshake(KeyedPermit<IpAddr>),
     Named(KeyedPermit<IpAddr>, KeyedPermit<SpiffeId>),
-    Nameless(KeyedPermit<IpAddr>, KeyedPermit<IpAddr>),
-    Told(KeyedPermit<IpAddr>),
+    Unauthenticated(KeyedPermit<IpAddr>, KeyedPermit<IpAddr>),
+    Rejection(KeyedPermit<IpAddr>),
     Reserved(KeyedPermit<SpiffeId>),
 }
 
@@ -151,7 +151,7 @@ impl ConnectionLimiter {
     /// is free.
     pub(crate) fn admit(&self, address: IpAddr) -> Option<ConnectionPermits> {
         match self.0.by_address.take(network(address)) {
-            Ok(seat) => Some(ConnectionPermits { _seats: HeldPermit::Shaking(seat), excess: None }),
+            Ok(seat) => Some(ConnectionPermits { _seats: HeldPermit::Handshake(seat), excess: None }),
             Err(full) => self.tell(full, address),
         }
     }
@@ -164,12 +164,13 @@ impl ConnectionLimiter {
         address: IpAddr,
         principal: Option<&SpiffeId>,
     ) -> Option<ConnectionPermits> {
-        let HeldPermit::Shaking(shaking) = held._seats else {
+        let HeldPermit::Handshake(shaking) = held._seats else {
             return Some(self.reserved(principal).unwrap_or(held));
         };
         let seated = match principal {
             Some(id) => (self.0.by_principal.take(id.clone())).map(|seat| HeldPermit::Named(shaking, seat)),
-            None => (self.0.nameless.take(network(address))).map(|seat| HeldPermit::Nameless(shaking, seat)),
+            None => (self.0.nameless.take(network(address)))
+                .map(|seat| HeldPermit::Unauthenticated(shaking, seat)),
         };
         match seated {
             Ok(_seats) => Some(ConnectionPermits { _seats, excess: None }),
@@ -179,7 +180,7 @@ impl ConnectionLimiter {
 
     fn tell(&self, full: LimitReached, address: IpAddr) -> Option<ConnectionPermits> {
         Some(ConnectionPermits {
-            _seats: HeldPermit::Told(self.0.rejecting.take(network(address)).ok()?),
+            _seats: HeldPermit::Rejection(self.0.rejecting.take(network(address)).ok()?),
             excess: Some(full),
         })
     }

@@ -157,40 +157,40 @@ mod tests {
         }))
     }
 
-    fn seen(roll: &TenantCatalog) -> Vec<(&str, u64)> {
-        let serving = roll.serving(&[]);
+    fn seen(catalog: &TenantCatalog) -> Vec<(&str, u64)> {
+        let serving = catalog.serving(&[]);
         serving.iter().map(|one| (one.slug.as_str(), one.credential_version)).collect()
     }
 
     #[test]
     fn the_catalog_is_filled_by_a_complete_listing_and_updated_by_deltas() {
-        let mut roll = TenantCatalog::default();
-        roll.begins();
+        let mut catalog = TenantCatalog::default();
+        catalog.begins();
         for one in
             [tenant("b", State::Active, 1), tenant("a", State::Active, 1), tenant("c", State::Suspended, 1)]
         {
-            assert_eq!(roll.take(Some(Event::Initial(one))), EventOutcome::Nothing);
+            assert_eq!(catalog.take(Some(Event::Initial(one))), EventOutcome::Nothing);
         }
-        assert_eq!((seen(&roll), roll.revision()), (vec![], 0));
-        assert_eq!(roll.take(done(7)), EventOutcome::Changed);
-        assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1), ("b", 1)], 7));
+        assert_eq!((seen(&catalog), catalog.revision()), (vec![], 0));
+        assert_eq!(catalog.take(done(7)), EventOutcome::Changed);
+        assert_eq!((seen(&catalog), catalog.revision()), (vec![("a", 1), ("b", 1)], 7));
         let changed = vec![tenant("a", State::Active, 2), tenant("c", State::Active, 1)];
-        assert_eq!(roll.take(delta(9, changed, &["t_b"])), EventOutcome::Changed);
-        assert_eq!((seen(&roll), roll.revision()), (vec![("a", 2), ("c", 1)], 9));
-        assert_eq!(roll.serving(&["t_c".to_owned()]).len(), 1);
-        assert_eq!(roll.missing(&["c".to_owned(), "b".to_owned()]), ["b"]);
+        assert_eq!(catalog.take(delta(9, changed, &["t_b"])), EventOutcome::Changed);
+        assert_eq!((seen(&catalog), catalog.revision()), (vec![("a", 2), ("c", 1)], 9));
+        assert_eq!(catalog.serving(&["t_c".to_owned()]).len(), 1);
+        assert_eq!(catalog.missing(&["c".to_owned(), "b".to_owned()]), ["b"]);
     }
 
     #[test]
     fn a_tenant_stays_listed_during_an_election_but_not_while_fenced() {
-        let mut roll = TenantCatalog::default();
-        roll.take(delta(1, vec![tenant("a", State::Active, 1)], &[]));
+        let mut catalog = TenantCatalog::default();
+        catalog.take(delta(1, vec![tenant("a", State::Active, 1)], &[]));
         for (changing_primary, listed) in [(true, 1), (false, 0)] {
             let closed =
                 v1::Resolution { write: None, changing_primary, epoch: 2, ..tenant("a", State::Active, 1) };
-            roll.take(delta(2, vec![closed], &[]));
-            assert!(roll.serving(&[]).iter().all(|one| one.epoch == 0));
-            assert_eq!(seen(&roll).len(), listed);
+            catalog.take(delta(2, vec![closed], &[]));
+            assert!(catalog.serving(&[]).iter().all(|one| one.epoch == 0));
+            assert_eq!(seen(&catalog).len(), listed);
         }
     }
 
@@ -202,35 +202,35 @@ mod tests {
             switching: true,
             ..tenant(slug, State::Active, 1)
         };
-        let mut roll = TenantCatalog::default();
-        roll.take(delta(1, vec![tenant("a", State::Active, 1), held("b")], &[]));
-        roll.take(delta(2, vec![held("a")], &[]));
-        assert_eq!(seen(&roll), [("a", 1)]);
-        assert_eq!(roll.awaited(&[]), Some(&held("b")));
-        assert_eq!(roll.awaited(&["a".to_owned()]), None);
+        let mut catalog = TenantCatalog::default();
+        catalog.take(delta(1, vec![tenant("a", State::Active, 1), held("b")], &[]));
+        catalog.take(delta(2, vec![held("a")], &[]));
+        assert_eq!(seen(&catalog), [("a", 1)]);
+        assert_eq!(catalog.awaited(&[]), Some(&held("b")));
+        assert_eq!(catalog.awaited(&["a".to_owned()]), None);
     }
 
     #[test]
     fn known_tenants_are_kept_while_a_new_watch_resumes_or_lists_again() {
-        let mut roll = TenantCatalog::default();
-        roll.begins();
-        roll.take(Some(Event::Initial(tenant("a", State::Active, 1))));
-        roll.take(done(7));
+        let mut catalog = TenantCatalog::default();
+        catalog.begins();
+        catalog.take(Some(Event::Initial(tenant("a", State::Active, 1))));
+        catalog.take(done(7));
         let bookmark = v1::watch_response::Bookmark {
             freshness: Some(v1::Freshness { revision: 8, ..Default::default() }),
         };
-        assert_eq!(roll.take(Some(Event::Bookmark(bookmark))), EventOutcome::Nothing);
-        assert_eq!(roll.take(Some(Event::Lagged(Default::default()))), EventOutcome::Again);
-        roll.begins();
-        assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1)], 8));
-        assert_eq!(roll.take(Some(Event::Compacted(Default::default()))), EventOutcome::Again);
-        roll.begins();
-        assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1)], 0));
+        assert_eq!(catalog.take(Some(Event::Bookmark(bookmark))), EventOutcome::Nothing);
+        assert_eq!(catalog.take(Some(Event::Lagged(Default::default()))), EventOutcome::Again);
+        catalog.begins();
+        assert_eq!((seen(&catalog), catalog.revision()), (vec![("a", 1)], 8));
+        assert_eq!(catalog.take(Some(Event::Compacted(Default::default()))), EventOutcome::Again);
+        catalog.begins();
+        assert_eq!((seen(&catalog), catalog.revision()), (vec![("a", 1)], 0));
         // An interrupted listing is discarded.
-        roll.take(Some(Event::Initial(tenant("b", State::Active, 1))));
-        roll.begins();
-        roll.take(Some(Event::Initial(tenant("c", State::Active, 1))));
-        roll.take(done(9));
-        assert_eq!(seen(&roll), [("c", 1)]);
+        catalog.take(Some(Event::Initial(tenant("b", State::Active, 1))));
+        catalog.begins();
+        catalog.take(Some(Event::Initial(tenant("c", State::Active, 1))));
+        catalog.take(done(9));
+        assert_eq!(seen(&catalog), [("c", 1)]);
     }
 }

@@ -30,7 +30,7 @@ impl ReloadHook {
     }
 
     /// Schedules a run, because the file has changed.
-    pub fn owe(&mut self, now: Instant) {
+    pub fn schedule(&mut self, now: Instant) {
         if self.command.is_some() {
             self.due = Some(now);
         }
@@ -132,7 +132,7 @@ mod tests {
         let mut then = ReloadHook::of(Some(command));
         let now = Instant::now();
         assert!(then.is_settled());
-        then.owe(now);
+        then.schedule(now);
         assert!(!then.is_settled());
         assert_eq!(ended(&mut then, now).await.as_deref(), Some("exit status: 3"));
         assert_eq!(then.poll(now).await, None, "the retry must wait for the pause");
@@ -141,7 +141,7 @@ mod tests {
         let later = now + Duration::from_secs(2);
         then.poll(later).await;
         // A change during a run schedules another run.
-        then.owe(later);
+        then.schedule(later);
         assert_eq!(ended(&mut then, later).await, None);
         assert!(then.is_settled());
         assert_eq!(std::fs::read_to_string(&runs).unwrap().lines().count(), 3);
@@ -150,7 +150,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_pending_without_a_command_and_a_killed_command_is_reported() {
         let mut none = ReloadHook::of(None);
-        none.owe(Instant::now());
+        none.schedule(Instant::now());
         assert!(none.is_settled());
         assert_eq!(run("kill -9 $$".to_owned()).await, Err("signal 9".to_owned()));
     }

@@ -92,7 +92,7 @@ pub(crate) struct ConfigWriter<'a> {
     users: Option<Vec<hba::User>>,
     caller: &'a dyn Caller,
     api: Api,
-    roll: TenantCatalog,
+    catalog: TenantCatalog,
     passwords: Passwords,
     then: ReloadHook,
     /// Set if `reeve pool` reads the file.
@@ -121,7 +121,7 @@ impl<'a> ConfigWriter<'a> {
             users: None,
             caller,
             api,
-            roll: TenantCatalog::default(),
+            catalog: TenantCatalog::default(),
             passwords: Passwords::of(instance),
             then: ReloadHook::of(plan.then.clone()),
             pool: None,
@@ -150,7 +150,7 @@ impl<'a> ConfigWriter<'a> {
     async fn once(&mut self) -> Result<(), Failure> {
         loop {
             self.list().await?;
-            if let Some(tenant) = self.roll.awaited(&self.plan.tenants) {
+            if let Some(tenant) = self.catalog.awaited(&self.plan.tenants) {
                 if self.started.elapsed() > SWITCH_TIMEOUT {
                     let what = format!("tenant {} is switching to another group", tenant.slug);
                     return Err(Failure::new(Exit::Conflict, what, "the file is unchanged; try again"));
@@ -158,10 +158,10 @@ impl<'a> ConfigWriter<'a> {
                 sleep(PAUSE).await;
                 continue;
             }
-            let serving = self.roll.serving(&self.plan.tenants);
+            let serving = self.catalog.serving(&self.plan.tenants);
             let granted = self.users.iter().flatten().flat_map(hba::User::tenants);
             let named: Vec<String> = self.plan.tenants.iter().chain(granted).cloned().collect();
-            if let Some(name) = self.roll.missing(&named).first() {
+            if let Some(name) = self.catalog.missing(&named).first() {
                 let what = format!("there is no tenant {name}");
                 return Err(Failure::new(
                     Exit::NotFound,
@@ -188,12 +188,12 @@ impl<'a> ConfigWriter<'a> {
 
     /// Reads a new watch until its initial listing is complete.
     async fn list(&mut self) -> Result<(), Failure> {
-        self.roll = TenantCatalog::default();
+        self.catalog = TenantCatalog::default();
         let (_, mut stream) = self.stream().await?;
         loop {
             let received = timeout(SILENCE_MAX, stream.message()).await;
             let message = received.map_err(|_| silent())??;
-            match self.roll.take(message.ok_or_else(silent)?.event) {
+            match self.catalog.take(message.ok_or_else(silent)?.event) {
                 EventOutcome::Changed => return Ok(()),
                 EventOutcome::Nothing => {}
                 EventOutcome::Again => return Err(silent()),
@@ -219,7 +219,7 @@ impl<'a> ConfigWriter<'a> {
         let (node, mut stream) = self.stream().await?;
         let (mut last_received, mut vouched) = (Instant::now(), Instant::now());
         // The previous watch may have received changes that were not written yet.
-        let mut is_behind = self.roll.revision() > 0;
+        let mut is_behind = self.catalog.revision() > 0;
         loop {
             let now = Instant::now();
             if is_behind || self.retry.is_some_and(|at| at <= now) {
@@ -248,12 +248,12 @@ impl<'a> ConfigWriter<'a> {
                 let is_fresh = |freshness: &v1::Freshness| freshness.staleness.is_some() && !freshness.stale;
                 if bookmark.freshness.as_ref().is_some_and(is_fresh) {
                     vouched = last_received;
-                } else if vouched.elapsed() > STALE_MAX && self.roll.revision() > 0 {
+                } else if vouched.elapsed() > STALE_MAX && self.catalog.revision() > 0 {
                     self.leave(node, "it has been out of contact with a quorum for too long");
                     return Ok(());
                 }
             }
-            is_behind = match self.roll.take(event) {
+            is_behind = match self.catalog.take(event) {
                 EventOutcome::Changed => true,
                 EventOutcome::Nothing => false,
                 EventOutcome::Again => return Ok(()),
@@ -263,14 +263,14 @@ impl<'a> ConfigWriter<'a> {
 
     async fn stream(&mut self) -> Result<(Option<AnsweredBy>, Streaming<v1::WatchResponse>), Failure> {
         let request = v1::WatchRequest {
-            after_revision: self.roll.revision(),
+            after_revision: self.catalog.revision(),
             network: self.plan.network.clone(),
             bookmark_interval: prost_types::Duration::try_from(BOOKMARK_EVERY).ok(),
             external_ca_once: false,
         };
         let answer = self.api.resolver().watch(request).await?;
         let node = answer.extensions().get::<AnsweredBy>().copied();
-        self.roll.begins();
+        self.catalog.begins();
         Ok((node, answer.into_inner()))
     }
 
@@ -287,12 +287,12 @@ impl<'a> ConfigWriter<'a> {
     async fn write(&mut self) -> Result<(), Failure> {
         self.retry = None;
         let is_first = self.text.is_none() && self.started.elapsed() <= SWITCH_TIMEOUT;
-        if is_first && self.roll.awaited(&self.plan.tenants).is_some() {
+        if is_first && self.catalog.awaited(&self.plan.tenants).is_some() {
             self.retry = Some(Instant::now() + PAUSE);
             return Ok(());
         }
         self.lists += 1;
-        let serving = self.roll.serving(&self.plan.tenants);
+        let serving = self.catalog.serving(&self.plan.tenants);
         if let Some(pool) = &self.pool {
             // Let `reeve pool` pause the tenants that are switching to another group. Do this first, because fetching
             // passwords may be slow.
@@ -346,7 +346,7 @@ impl<'a> ConfigWriter<'a> {
         let has_new_roots = (authorities.iter())
             .any(|(path, cas)| fs::read(path).is_ok_and(|pem| pem != joined(cas).as_bytes()));
         if self.text.is_none() {
-            for name in self.roll.missing(&self.plan.tenants) {
+            for name in self.catalog.missing(&self.plan.tenants) {
                 self.caller
                     .warn(&format!("warning: there is no tenant {name}, or this identity may not see it"));
             }
@@ -361,7 +361,7 @@ impl<'a> ConfigWriter<'a> {
             }
             put(&self.plan.file, &text)?;
             self.text = Some(text);
-            self.then.owe(Instant::now());
+            self.then.schedule(Instant::now());
             let tenants = listed.len();
             let noun = if tenants == 1 { "tenant" } else { "tenants" };
             let message = format!("wrote {}: {tenants} {noun}", self.plan.file.display());

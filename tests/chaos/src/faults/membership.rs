@@ -11,10 +11,10 @@ pub async fn replace(world: &mut ChaosFleet, who: NodeRole) -> Result<bool> {
         return Ok(false);
     }
     world.fleet.add_node().await?;
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
     let gone = world.id(who).await?;
     world.fleet.remove_node(gone).await?;
     world.disks.remove(&gone);
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
     Ok(true)
 }

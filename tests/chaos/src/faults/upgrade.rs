@@ -8,7 +8,7 @@ use crate::mixed_version::{NEW, change, cluster, raised};
 /// Returns false if the fleet was already upgraded.
 pub async fn rolling(fleet: &Fleet) -> Result<bool> {
     // An operator would upgrade only a cluster whose nodes are all healthy.
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     if cluster(fleet.leader().await?).await?.cluster_version == NEW {
         return Ok(false);
     }

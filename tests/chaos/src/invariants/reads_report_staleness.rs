@@ -9,7 +9,7 @@ use crate::linearizability::Completion;
 use crate::linearizability::register::OpResult;
 use crate::workloads::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 
-pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
+pub fn verify(seen: &[RegisterEvent], local_reads: &[LocalRead]) -> Result<()> {
     let mut acked: Vec<(u64, u64)> = seen.iter().filter_map(acked_write).collect();
     acked.sort_unstable();
     // Turn the revisions into a running maximum, so that each entry has the largest revision acknowledged so far.
@@ -18,14 +18,14 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
         largest = largest.max(*revision);
         *revision = largest;
     }
-    for glance in glances {
+    for glance in local_reads {
         let Some(age_ns) = glance.age_ns else {
             ensure!(glance.is_flagged, "a read of unknown age is not flagged: {glance:?}");
             continue;
         };
         // Subtract the reported age from the time of the request. The response must include every write that was
         // acknowledged before the resulting time.
-        let speaks_of = glance.asked_ns.saturating_sub(age_ns);
+        let speaks_of = glance.sent_ns.saturating_sub(age_ns);
         let known = acked.partition_point(|(at, _)| *at < speaks_of);
         let least = known.checked_sub(1).map_or(0, |last| acked[last].1);
         ensure!(
@@ -60,12 +60,12 @@ mod tests {
             client: 1,
             key: "a".to_owned(),
             op: Op::Write(String::new()),
-            asked_ns: 0,
+            sent_ns: 0,
             answer: Completion::Known { response, at_ns: 100 },
         }];
         let glance = |age_ns, revision, is_flagged| LocalRead {
             node: 1,
-            asked_ns: 1_000,
+            sent_ns: 1_000,
             age_ns,
             revision,
             is_flagged,

@@ -11,7 +11,7 @@ use crate::workloads::registers::{NOBODY, RegisterEvent};
 
 struct Change<'a> {
     seen: &'a RegisterEvent,
-    asked_ns: u64,
+    sent_ns: u64,
     acked_ns: u64,
     revision: u64,
 }
@@ -33,10 +33,10 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
     // If change A was acknowledged before change B was requested, B must have the larger revision.
     let mut acked: Vec<(u64, u64)> = changes.iter().map(|c| (c.acked_ns, c.revision)).collect();
     acked.sort_unstable();
-    changes.sort_by_key(|change| change.asked_ns);
+    changes.sort_by_key(|change| change.sent_ns);
     let (mut acked, mut least) = (acked.into_iter().peekable(), 0);
     for change in &changes {
-        while let Some((_, revision)) = acked.next_if(|(at, _)| *at < change.asked_ns) {
+        while let Some((_, revision)) = acked.next_if(|(at, _)| *at < change.sent_ns) {
             least = least.max(revision);
         }
         ensure!(
@@ -52,7 +52,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
 fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
     match &seen.answer {
         Completion::Known { response: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {
-            Some(Change { seen, asked_ns: seen.asked_ns, acked_ns: *at_ns, revision: *revision })
+            Some(Change { seen, sent_ns: seen.sent_ns, acked_ns: *at_ns, revision: *revision })
         }
         _ => None,
     }
@@ -63,13 +63,13 @@ mod tests {
     use super::*;
     use crate::linearizability::register::Op;
 
-    fn write(key: &str, asked_ns: u64, at_ns: u64, revision: u64) -> RegisterEvent {
+    fn write(key: &str, sent_ns: u64, at_ns: u64, revision: u64) -> RegisterEvent {
         let response = OpResult::Done { revision };
         RegisterEvent {
             client: 1,
             key: key.to_owned(),
             op: Op::Write(String::new()),
-            asked_ns,
+            sent_ns,
             answer: Completion::Known { response, at_ns },
         }
     }

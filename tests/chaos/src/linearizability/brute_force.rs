@@ -15,7 +15,7 @@ fn some_order<M: Model>(state: &M::State, open: &[&EventOf<M>]) -> bool {
     (0..open.len()).any(|at| {
         let next = open[at];
         // An operation can be next only if no remaining operation ended before this one began.
-        let is_first = open.iter().all(|other| other.over_ns() >= next.asked_ns);
+        let is_first = open.iter().all(|other| other.over_ns() >= next.sent_ns);
         let Some(after) = M::step(state, &next.op, next.response()).filter(|_| is_first) else {
             return false;
         };

@@ -8,7 +8,8 @@ pub struct Event<Op, Response> {
     pub client: usize,
     pub key: String,
     pub op: Op,
-    pub asked_ns: u64,
+    #[serde(rename = "asked_ns")]
+    pub sent_ns: u64,
     pub answer: Completion<Response>,
 }
 

@@ -9,21 +9,21 @@ use super::{Completion, Event, Verdict, brute_force, check};
 
 type RegisterEvent = Event<Op, OpResult>;
 
-fn event(client: usize, op: Op, asked_ns: u64, response: OpResult, at_ns: u64) -> RegisterEvent {
-    Event { client, key: "cho-ray".into(), op, asked_ns, answer: Completion::Known { response, at_ns } }
+fn event(client: usize, op: Op, sent_ns: u64, response: OpResult, at_ns: u64) -> RegisterEvent {
+    Event { client, key: "cho-ray".into(), op, sent_ns, answer: Completion::Known { response, at_ns } }
 }
 
-fn write(client: usize, value: &str, asked_ns: u64, revision: u64, at_ns: u64) -> RegisterEvent {
-    event(client, Op::Write(value.into()), asked_ns, OpResult::Done { revision }, at_ns)
+fn write(client: usize, value: &str, sent_ns: u64, revision: u64, at_ns: u64) -> RegisterEvent {
+    event(client, Op::Write(value.into()), sent_ns, OpResult::Done { revision }, at_ns)
 }
 
-fn read(client: usize, value: &str, changed: u64, asked_ns: u64, at_ns: u64) -> RegisterEvent {
+fn read(client: usize, value: &str, changed: u64, sent_ns: u64, at_ns: u64) -> RegisterEvent {
     let value = value.into();
-    event(client, Op::Read, asked_ns, OpResult::Value { value, changed }, at_ns)
+    event(client, Op::Read, sent_ns, OpResult::Value { value, changed }, at_ns)
 }
 
-fn unheard(client: usize, op: Op, asked_ns: u64) -> RegisterEvent {
-    Event { answer: Completion::Unknown, ..event(client, op, asked_ns, OpResult::Stale, 0) }
+fn unheard(client: usize, op: Op, sent_ns: u64) -> RegisterEvent {
+    Event { answer: Completion::Unknown, ..event(client, op, sent_ns, OpResult::Stale, 0) }
 }
 
 fn holds(events: &[RegisterEvent]) -> bool {
@@ -89,9 +89,9 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
     let mut done_ns = 0;
     for number in 0..ops {
         let client = (0..clients).min_by_key(|client| (free[*client], *client)).unwrap();
-        let asked_ns = free[client] + chance.random_range(1..20);
+        let sent_ns = free[client] + chance.random_range(1..20);
         // The operation takes effect between its call and its response, and after all earlier operations.
-        done_ns = asked_ns.max(done_ns + 1) + chance.random_range(0..5);
+        done_ns = sent_ns.max(done_ns + 1) + chance.random_range(0..5);
         let at_ns = done_ns + chance.random_range(0..30);
         free[client] = at_ns;
         let (op, response, written) = match chance.random_range(0..4) {
@@ -119,7 +119,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
         if let Some(new) = written {
             (value, changed) = (new, revision);
         }
-        let mut event = event(client, op, asked_ns, response, at_ns);
+        let mut event = event(client, op, sent_ns, response, at_ns);
         if chance.random_range(0..unheard_in) == 0 {
             event.answer = Completion::Unknown;
         }
@@ -137,7 +137,7 @@ fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
         return;
     };
     match chance.random_range(0..3) {
-        0 => *at_ns = event.asked_ns,
+        0 => *at_ns = event.sent_ns,
         1 => {
             let same_kind = |other: &&OpResult| std::mem::discriminant(*other) == std::mem::discriminant(now);
             let others: Vec<&OpResult> = responses.iter().filter(same_kind).collect();
@@ -145,7 +145,7 @@ fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
                 *now = (*other).clone();
             }
         }
-        _ => event.asked_ns = *at_ns,
+        _ => event.sent_ns = *at_ns,
     }
 }
 

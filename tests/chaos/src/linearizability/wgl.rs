@@ -90,7 +90,7 @@ impl<'a, M: Model> Search<'a, M> {
         // On equal times, calls sort before responses, so that the operations count as overlapping.
         let mut moments: Vec<(u64, bool, usize)> = Vec::new();
         for (op, event) in events.iter().enumerate() {
-            moments.push((event.asked_ns, false, op));
+            moments.push((event.sent_ns, false, op));
             if let Completion::Known { at_ns, .. } = event.answer {
                 moments.push((at_ns, true, op));
             }
@@ -200,7 +200,7 @@ impl<'a, M: Model> Search<'a, M> {
         let describe = |op: &usize| {
             let event = self.events[*op];
             let ms = |ns: u64| ns as f64 / 1e6;
-            let (started, op, client) = (ms(event.asked_ns), &event.op, event.client);
+            let (started, op, client) = (ms(event.sent_ns), &event.op, event.client);
             match &event.answer {
                 Completion::Known { response, at_ns } => {
                     format!("{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}", ms(*at_ns))
@@ -213,7 +213,7 @@ impl<'a, M: Model> Search<'a, M> {
         // The candidates for the next position are the unplaced operation that ended first, and the unplaced
         // operations that overlap it.
         let first_over = open.clone().map(|op| self.events[op].over_ns()).min().unwrap_or_default();
-        let stuck = open.filter(|op| self.events[*op].asked_ns <= first_over);
+        let stuck = open.filter(|op| self.events[*op].sent_ns <= first_over);
         Contradiction {
             key: self.key.to_owned(),
             order: longest.iter().map(describe).collect(),

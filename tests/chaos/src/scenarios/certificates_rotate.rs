@@ -21,7 +21,7 @@ pub async fn play() -> Result<()> {
     }
     let done = callers.end().await?;
     println!("{done} values written and verified");
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     let after = chains(&fleet)?;
     let is_new = before.iter().zip(&after).all(|(before, after)| before != after);
     ensure!(is_new, "a node has its old certificate");
@@ -30,7 +30,7 @@ pub async fn play() -> Result<()> {
     for node in fleet.nodes() {
         node.kill9()?;
         node.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
     }
     fleet.shutdown().await
 }

@@ -49,7 +49,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     // Force new handshakes, so that the node verifies certificates with its wrong clock, both as client and as server.
     break_connections(world, id).await;
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
 
     let name = format!("{who:?}-{jump:?}").to_lowercase();
     let service = until("a new service", TIMEOUT, async || {
@@ -58,7 +58,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     .await?;
     // Each node gets a new certificate, signed by the current leader.
     certificates::rotate(&world.fleet).await?;
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
     let greet = async |world: &ChaosFleet| {
         for node in world.fleet.nodes() {
             let api = Api::connect(&[node.address().to_owned()], &service)?;
@@ -75,7 +75,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     clocks_right(world)?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
     break_connections(world, id).await;
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
     greet(world).await.context("after the node's clock was corrected")?;
     ensure!(world.fleet.node(id)?.is_running(), "node {id} has exited");
     Ok(())

@@ -49,7 +49,7 @@ pub struct Watchers {
 
 struct Watcher {
     number: usize,
-    temper: Behaviour,
+    behaviour: Behaviour,
     nodes: Vec<(u64, Api)>,
     streams: Arc<Mutex<Vec<Stream>>>,
     goal: watch::Receiver<Option<u64>>,
@@ -67,7 +67,7 @@ impl Watchers {
             nodes.rotate_left(number % fleet.nodes().len());
             let watcher = Watcher {
                 number,
-                temper: TEMPERS[number / fleet.nodes().len() % TEMPERS.len()],
+                behaviour: TEMPERS[number / fleet.nodes().len() % TEMPERS.len()],
                 nodes,
                 streams: watchers.streams.clone(),
                 goal: waited_for.clone(),
@@ -113,7 +113,7 @@ impl Watcher {
             if self.goal.borrow().is_some_and(|goal| to >= goal) {
                 return;
             }
-            after = match self.temper {
+            after = match self.behaviour {
                 Behaviour::Lister => 0,
                 _ if must_list => 0,
                 Behaviour::Forgetful if from > 0 => self.chance.random_range(from..=to),
@@ -134,7 +134,7 @@ impl Watcher {
             return;
         };
         let mut stream = opened.into_inner();
-        let enough = match self.temper {
+        let enough = match self.behaviour {
             Behaviour::Steady | Behaviour::Slow => usize::MAX,
             _ => self.chance.random_range(3..40),
         };
@@ -158,7 +158,7 @@ impl Watcher {
                 count += 1;
             }
             self.streams.lock()[index].messages.push(received);
-            if self.temper == Behaviour::Slow {
+            if self.behaviour == Behaviour::Slow {
                 tokio::time::sleep(Duration::from_millis(self.chance.random_range(1..60))).await;
             }
         }

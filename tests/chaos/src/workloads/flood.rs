@@ -34,7 +34,7 @@ pub struct Counts {
     /// Rejected by a limit, with a retry delay.
     pub refused: AtomicU64,
     /// Rejected by a limit, without a retry delay.
-    pub rude: AtomicU64,
+    pub without_delay: AtomicU64,
     /// Failed for another reason, such as a closed connection or an expired deadline.
     pub broken: AtomicU64,
     pub half_open: AtomicU64,
@@ -98,7 +98,7 @@ impl Counts {
             Err(status) => match status.code() {
                 Code::NotFound | Code::InvalidArgument => &self.answered,
                 Code::ResourceExhausted if info(status).retry_after.is_some() => &self.refused,
-                Code::ResourceExhausted => &self.rude,
+                Code::ResourceExhausted => &self.without_delay,
                 _ => &self.broken,
             },
         };

@@ -24,7 +24,7 @@ const PAUSE_MS: std::ops::Range<u64> = 1..20;
 pub(crate) struct Client {
     pub(crate) number: usize,
     pub(crate) apis: Arc<Mutex<Vec<Api>>>,
-    pub(crate) glances: Arc<Mutex<Vec<LocalRead>>>,
+    pub(crate) local_reads: Arc<Mutex<Vec<LocalRead>>>,
     pub(crate) ids: Vec<String>,
     pub(crate) seen: Arc<Mutex<Vec<RegisterEvent>>>,
     pub(crate) began: Instant,
@@ -40,15 +40,15 @@ impl Client {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let at = self.chance.random_range(0..self.ids.len());
         let api = self.pick_api();
-        let asked_ns = now(self.began);
-        let new = format!("{}-{asked_ns}", self.number);
+        let sent_ns = now(self.began);
+        let new = format!("{}-{sent_ns}", self.number);
         match self.chance.random_range(0..12) {
-            10.. => self.glance(&api, at, asked_ns).await,
-            0..5 => self.read_register(&api, at, asked_ns).await,
-            5..8 => self.change(&api, at, asked_ns, new, None).await,
+            10.. => self.glance(&api, at, sent_ns).await,
+            0..5 => self.read_register(&api, at, sent_ns).await,
+            5..8 => self.change(&api, at, sent_ns, new, None).await,
             _ => {
                 let etag = Some(self.known[at].clone()).filter(|etag| !etag.is_empty());
-                self.change(&api, at, asked_ns, new, etag).await;
+                self.change(&api, at, sent_ns, new, etag).await;
             }
         }
     }
@@ -59,32 +59,32 @@ impl Client {
     }
 
     /// Makes a local read, and records the age that the node reports for it.
-    async fn glance(&mut self, api: &Api, at: usize, asked_ns: u64) {
+    async fn glance(&mut self, api: &Api, at: usize, sent_ns: u64) {
         let level = Level::Bounded(GLANCE_MAX.try_into().unwrap_or_default());
         let Ok(answer) = ask(api, &self.ids[at], level).await else {
             return;
         };
         let Some(freshness) = answer.freshness else { return };
         let age = freshness.staleness.and_then(|age| Duration::try_from(age).ok());
-        self.glances.lock().push(LocalRead {
+        self.local_reads.lock().push(LocalRead {
             node: freshness.node_id,
-            asked_ns,
+            sent_ns,
             age_ns: age.map(|age| age.as_nanos() as u64),
             revision: freshness.revision,
             is_flagged: freshness.stale,
         });
     }
 
-    async fn read_register(&mut self, api: &Api, at: usize, asked_ns: u64) {
+    async fn read_register(&mut self, api: &Api, at: usize, sent_ns: u64) {
         // A failed read does not constrain the history, so it is not recorded.
         if let Ok(tenant) = read(api, &self.ids[at]).await {
             self.known[at] = tenant.etag.clone();
             let response = Some(value(&tenant));
-            note(&self.seen, self.began, self.number, &self.ids[at], Op::Read, asked_ns, response);
+            note(&self.seen, self.began, self.number, &self.ids[at], Op::Read, sent_ns, response);
         }
     }
 
-    async fn change(&mut self, api: &Api, at: usize, asked_ns: u64, new: String, etag: Option<String>) {
+    async fn change(&mut self, api: &Api, at: usize, sent_ns: u64, new: String, etag: Option<String>) {
         let op = match &etag {
             Some(etag) => Op::CompareAndSet { changed: revision(etag), value: new.clone() },
             None => Op::Write(new.clone()),
@@ -111,7 +111,7 @@ impl Client {
             Err(Error::Conflict(_)) => Some(OpResult::Stale),
             Err(_) => None,
         };
-        note(&self.seen, self.began, self.number, &self.ids[at], op, asked_ns, response);
+        note(&self.seen, self.began, self.number, &self.ids[at], op, sent_ns, response);
     }
 }
 
@@ -125,14 +125,14 @@ pub(crate) fn note(
     client: usize,
     key: &str,
     op: Op,
-    asked_ns: u64,
+    sent_ns: u64,
     response: Option<OpResult>,
 ) {
     let answer = match response {
         Some(response) => Completion::Known { response, at_ns: now(began) },
         None => Completion::Unknown,
     };
-    seen.lock().push(Event { client, key: key.to_owned(), op, asked_ns, answer });
+    seen.lock().push(Event { client, key: key.to_owned(), op, sent_ns, answer });
 }
 
 pub(crate) async fn read(api: &Api, id: &str) -> Result<Tenant, tonic::Status> {

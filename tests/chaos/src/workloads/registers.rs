@@ -34,7 +34,7 @@ pub type RegisterEvent = Event<Op, OpResult>;
 #[derive(Clone, Debug)]
 pub struct LocalRead {
     pub node: u64,
-    pub asked_ns: u64,
+    pub sent_ns: u64,
     /// `None` if the node does not know how old its state is.
     pub age_ns: Option<u64>,
     /// The revision of the node's state.
@@ -47,7 +47,7 @@ pub struct LocalRead {
 pub struct Registers {
     ids: Vec<String>,
     seen: Arc<Mutex<Vec<RegisterEvent>>>,
-    glances: Arc<Mutex<Vec<LocalRead>>>,
+    local_reads: Arc<Mutex<Vec<LocalRead>>>,
     apis: Arc<Mutex<Vec<Api>>>,
     began: Instant,
     _hands: JoinSet<()>,
@@ -68,7 +68,7 @@ impl Registers {
         Ok(Registers {
             ids,
             seen: Arc::default(),
-            glances: Arc::default(),
+            local_reads: Arc::default(),
             apis: Arc::default(),
             began: Instant::now(),
             _hands: hands,
@@ -77,7 +77,7 @@ impl Registers {
 
     /// Starts a new history, and records each register's current value as its initial write.
     pub async fn begin(&mut self, fleet: &Fleet) -> Result<()> {
-        (self.seen, self.glances, self.began) = (Arc::default(), Arc::default(), Instant::now());
+        (self.seen, self.local_reads, self.began) = (Arc::default(), Arc::default(), Instant::now());
         self.meet(fleet);
         for id in &self.ids {
             let tenant = with_retries(fleet, id).await?.1;
@@ -108,7 +108,7 @@ impl Registers {
         let from_ns = from.as_nanos() as u64;
         let seen = self.seen.lock();
         let first = |is_meant: fn(&OpResult) -> bool| {
-            let events = seen.iter().filter(|event| event.asked_ns >= from_ns);
+            let events = seen.iter().filter(|event| event.sent_ns >= from_ns);
             let answered = events.filter(|event| event.response().is_some_and(is_meant));
             answered.map(Event::over_ns).min()
         };
@@ -118,8 +118,8 @@ impl Registers {
     }
 
     /// The local reads so far.
-    pub fn glances(&self) -> Vec<LocalRead> {
-        self.glances.lock().clone()
+    pub fn local_reads(&self) -> Vec<LocalRead> {
+        self.local_reads.lock().clone()
     }
 
     /// Starts clients that each call one node at a time, until `stop` is set.
@@ -129,7 +129,7 @@ impl Registers {
             let mut client = Client {
                 number,
                 apis: self.apis.clone(),
-                glances: self.glances.clone(),
+                local_reads: self.local_reads.clone(),
                 ids: self.ids.clone(),
                 seen: self.seen.clone(),
                 began: self.began,
@@ -150,8 +150,8 @@ impl Registers {
     pub async fn end(&self, fleet: &Fleet) -> Result<Vec<RegisterEvent>> {
         for id in &self.ids {
             let (started, tenant) = with_retries(fleet, id).await?;
-            let asked_ns = (started - self.began).as_nanos() as u64;
-            note(&self.seen, self.began, NOBODY, id, Op::Read, asked_ns, Some(value(&tenant)));
+            let sent_ns = (started - self.began).as_nanos() as u64;
+            note(&self.seen, self.began, NOBODY, id, Op::Read, sent_ns, Some(value(&tenant)));
         }
         Ok(self.seen.lock().clone())
     }

@@ -231,7 +231,7 @@ async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
         fleet.token(Role::Service, &format!("nobody-{n}"), "", &[]).await?;
     }
     away.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     until("the same state on every node", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {

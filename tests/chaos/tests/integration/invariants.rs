@@ -48,7 +48,7 @@ async fn invariants_hold_under_faults() -> Result<()> {
     tokio::try_join!(serving, telling, breaking)?;
     let login = write_sampler::login(&service, &domain(&anchors[0])).await?;
     service.close().await;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     fence(&fleet, &recorder, &anchors, login).await.context("fencing")?;
 
     let history = recorder.history();

@@ -54,7 +54,7 @@ async fn rolling_upgrade_loses_nothing_and_new_commands_wait_for_the_last_node()
     while let Some(rose_early) = watching.join_next().await {
         ensure!(!rose_early?, "the cluster version rose while a node still ran the old release");
     }
-    let played = RunHistory { seen: registers.end(&fleet).await?, glances: registers.glances() };
+    let played = RunHistory { seen: registers.end(&fleet).await?, local_reads: registers.local_reads() };
     played.verify()?;
     same_everywhere(&fleet).await?;
     let raises = raises(fleet.api()).await?;

@@ -85,8 +85,8 @@ fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static st
         (_, Some(HbaProbeResult::Refused(code))) if code.starts_with("53") || code.starts_with("57") => {
             inconclusive(&format!("answered with {code}"))
         }
-        (true, Some(HbaProbeResult::LetIn)) => Ok(vec![WITHOUT_PASSWORD]),
-        (false, Some(HbaProbeResult::LetIn)) => Ok(vec![WITHOUT_TLS, WITHOUT_PASSWORD]),
+        (true, Some(HbaProbeResult::Admitted)) => Ok(vec![WITHOUT_PASSWORD]),
+        (false, Some(HbaProbeResult::Admitted)) => Ok(vec![WITHOUT_TLS, WITHOUT_PASSWORD]),
         (false, Some(HbaProbeResult::AsksForPassword)) => Ok(vec![WITHOUT_TLS]),
         _ => Ok(Vec::new()),
     }
@@ -94,7 +94,7 @@ fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static st
 
 #[cfg(test)]
 mod tests {
-    use HbaProbeResult::{AsksForPassword, LetIn, Refused};
+    use HbaProbeResult::{Admitted, AsksForPassword, Refused};
 
     use super::*;
 
@@ -102,13 +102,13 @@ mod tests {
     fn each_response_is_judged_as_safe_unsafe_or_inconclusive() {
         for (tls, response, expected) in [
             (true, Some(AsksForPassword), Some(vec![])),
-            (true, Some(LetIn), Some(vec![WITHOUT_PASSWORD])),
+            (true, Some(Admitted), Some(vec![WITHOUT_PASSWORD])),
             (true, None, None),
             (false, None, Some(vec![])),
             (false, Some(Refused("28000".into())), Some(vec![])),
             (false, Some(Refused("53300".into())), None),
             (false, Some(AsksForPassword), Some(vec![WITHOUT_TLS])),
-            (false, Some(LetIn), Some(vec![WITHOUT_TLS, WITHOUT_PASSWORD])),
+            (false, Some(Admitted), Some(vec![WITHOUT_TLS, WITHOUT_PASSWORD])),
         ] {
             assert_eq!(judge(tls, response.clone()).ok(), expected, "{tls} {response:?}");
         }

@@ -77,7 +77,7 @@ impl Etcd {
             _dir: dir,
         };
         etcd.members.iter().try_for_each(Member::start)?;
-        etcd.wait_whole().await?;
+        etcd.wait_all_ready().await?;
         let mut client = etcd.clients(1).await?.remove(0);
         let value = registry.resolved().await?;
         for key in &etcd.keys {
@@ -134,7 +134,7 @@ impl Etcd {
     }
 
     /// Waits until every node answers and knows a leader.
-    pub async fn wait_whole(&self) -> Result<()> {
+    pub async fn wait_all_ready(&self) -> Result<()> {
         until("every etcd node", READY_TIMEOUT, async || {
             for member in &self.members {
                 member.ensure_running()?;

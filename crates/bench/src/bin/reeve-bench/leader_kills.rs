@@ -91,7 +91,7 @@ async fn of_etcd(etcd: &Etcd) -> Result<Duration> {
     writes.back().await?;
     let gap = writes.end()?;
     etcd.restart(killed)?;
-    etcd.wait_whole().await?;
+    etcd.wait_all_ready().await?;
     Ok(gap)
 }
 
@@ -107,7 +107,7 @@ async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Dur
     writes.back().await?;
     let gaps = (writes.end()?, reads.end()?);
     leader.start()?;
-    registry.wait_whole().await?;
+    registry.wait_all_ready().await?;
     Ok(gaps)
 }
 

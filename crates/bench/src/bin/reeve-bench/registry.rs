@@ -82,8 +82,8 @@ impl Registry {
         self.fleet.leader().await
     }
 
-    pub async fn wait_whole(&self) -> Result<()> {
-        self.fleet.wait_whole().await
+    pub async fn wait_all_ready(&self) -> Result<()> {
+        self.fleet.wait_all_ready().await
     }
 
     /// Restarts the nodes one at a time.
@@ -141,14 +141,15 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
     for node in fleet.nodes() {
         node.stop().await?;
         node.start()?;
-        wait_whole(fleet).await?;
+        wait_all_ready(fleet).await?;
     }
     Ok(())
 }
 
-/// Waits until every node is a voter. This has a longer timeout than `Fleet::wait_whole`.
-pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
-    until("every node to become a voter", WHOLE_TIMEOUT, async || fleet.wait_whole().await.map(Some)).await
+/// Waits until every node is a voter. This has a longer timeout than `Fleet::wait_all_ready`.
+pub async fn wait_all_ready(fleet: &Fleet) -> Result<()> {
+    until("every node to become a voter", WHOLE_TIMEOUT, async || fleet.wait_all_ready().await.map(Some))
+        .await
 }
 
 /// Adds the numbers of failed calls to a row's settings.

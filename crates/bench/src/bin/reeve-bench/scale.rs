@@ -28,7 +28,7 @@ use reeve_load::{resolve, write};
 use reeve_local::{Fleet, Node, fake_agent, http, tenants, until_precisely};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
-use crate::registry::{self, REGION, wait_whole};
+use crate::registry::{self, REGION, wait_all_ready};
 use crate::say;
 use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
@@ -159,11 +159,11 @@ fn resident(fleet: &Fleet) -> Result<f64> {
 /// Adds copies of a tenant to the first node. The other nodes then join and receive the first node's snapshot.
 pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     tenant_copies::add(fleet, from, to).await?;
-    wait_whole(fleet).await?;
+    wait_all_ready(fleet).await?;
     while fleet.can_grow() {
         let began = Instant::now();
         let id = fleet.add_node().await?.id();
-        wait_whole(fleet).await?;
+        wait_all_ready(fleet).await?;
         say(&format!("node {id} became a voter after {:.1} s", began.elapsed().as_secs_f64()));
     }
     Ok(())

@@ -157,7 +157,11 @@ async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
     for alert in &mut alerts {
         alert.id.clear();
     }
-    dry_run::tell(session, "a test alert would be raised".to_owned(), Alerts { alerts, freshness: None })
+    dry_run::print_result(
+        session,
+        "a test alert would be raised".to_owned(),
+        Alerts { alerts, freshness: None },
+    )
 }
 
 fn show(

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::{Exit, Failure};
-use crate::output::{Page, Show, pairs, plain, rough, table, time, to_the_second};
+use crate::output::{Page, Show, pairs, plain, rounded_duration, table, time, to_the_second};
 use crate::session::{self, Session};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -128,7 +128,7 @@ pub(super) fn write_new(path: &Path, signed: &Signed, session: &Session) -> Resu
         Failure::error(format!("{} was not written", path.display()), error.to_string())
             .fix("name a new file in a folder that you can write to")
     })?;
-    session.say(&format!("wrote {}", path.display()));
+    session.print_note(&format!("wrote {}", path.display()));
     Ok(())
 }
 
@@ -211,7 +211,7 @@ impl Store {
 impl Verification {
     fn lines(&self) -> Vec<(&'static str, String)> {
         let last = self.complete_time.as_deref().map_or_else(|| "not yet".to_owned(), to_the_second);
-        let mut lines = vec![("verified", format!("{last}; every {}", rough(self.every_ms)))];
+        let mut lines = vec![("verified", format!("{last}; every {}", rounded_duration(self.every_ms)))];
         let heading = if self.accepted { "accepted problems" } else { "problems" };
         let first = self.first_problem.as_ref();
         lines.extend(first.map(|first| (heading, format!("{}; the first is: {first}", self.problems))));
@@ -305,7 +305,7 @@ impl Show for Status {
         lines.extend([
             ("Object Lock", self.object_lock.replace('_', " ")),
             ("retention", format!("{} days", self.retention_days)),
-            ("interval", rough(self.checkpoint_every_ms)),
+            ("interval", rounded_duration(self.checkpoint_every_ms)),
         ]);
         lines.extend(self.public_key.clone().map(|key| ("public key", key)));
         lines.extend(self.overdue.then(|| ("overdue", "yes".to_owned())));

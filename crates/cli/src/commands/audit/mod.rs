@@ -70,7 +70,7 @@ pub async fn run(audit: Audit, session: &Session) -> Result<(), Failure> {
         Verb::Tail(args) => tail::run(args, session).await,
         Verb::Export(args) => {
             let summary = export::file(session.api()?, &args.file).await?;
-            session.say(&format!("wrote {}", args.file.display()));
+            session.print_note(&format!("wrote {}", args.file.display()));
             session.print(&SummaryOutput::from(&summary))
         }
         Verb::Verify(args) => verify_command::run(args, session).await,

@@ -62,7 +62,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
         ..Default::default()
     };
     let limit = if args.limit == 0 { u32::MAX } else { args.limit };
-    let mut found = Found::default();
+    let mut found = SearchOutput::default();
     loop {
         request.page_size = limit - found.events.len() as u32;
         let mut client = session.api()?.audit();
@@ -81,7 +81,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     found.next_page_token = request.page_token;
     session.print(&found)?;
     if !found.next_page_token.is_empty() {
-        session.say("older records may match too; raise --limit, or use --limit 0");
+        session.print_note("older records may match too; raise --limit, or use --limit 0");
     }
     if found.not_searched.is_empty() {
         return Ok(());
@@ -92,13 +92,13 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
 }
 
 #[derive(Default, Serialize)]
-struct Found {
+struct SearchOutput {
     events: Vec<Event>,
     not_searched: Vec<String>,
     next_page_token: String,
 }
 
-impl Show for Found {
+impl Show for SearchOutput {
     fn lines(&self) -> Vec<String> {
         lines(&self.events)
     }

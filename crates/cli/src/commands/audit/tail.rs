@@ -66,7 +66,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
         return session.print(&Entries { records });
     }
     for entry in records {
-        if !tell(session, entry)? {
+        if !print_record(session, entry)? {
             return Ok(());
         }
     }
@@ -128,7 +128,7 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), St
         let record = record_of(record).map_err(|error| StreamEnd::Failure(error.into()))?;
         let entry = Entry::of(&record).map_err(StreamEnd::Failure)?;
         *next = 1 + if shard == ALL { entry.revision } else { entry.sequence };
-        if !tell(session, entry).map_err(StreamEnd::Failure)? {
+        if !print_record(session, entry).map_err(StreamEnd::Failure)? {
             return Err(StreamEnd::Unread);
         }
     }
@@ -136,7 +136,7 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), St
 }
 
 /// Prints a record. Returns false if the reader of standard output has closed the pipe.
-fn tell(session: &Session, mut entry: Entry) -> Result<bool, Failure> {
+fn print_record(session: &Session, mut entry: Entry) -> Result<bool, Failure> {
     let text = match session.form() {
         OutputFormat::Json | OutputFormat::Jsonl => serde_json::to_string(&entry).unwrap_or_default(),
         OutputFormat::Yaml => format!("---\n{}", Entries { records: vec![entry] }.yaml()?),

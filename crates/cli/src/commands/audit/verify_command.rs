@@ -101,7 +101,7 @@ fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> 
     let mut not_checked = trust.not_checked();
     not_checked.push("PostgreSQL's records, which only the store holds".to_owned());
     let verified = Verified { summary: SummaryOutput::from(&summary), store: None, not_checked };
-    session.say(&format!("{} is intact", args.file.display()));
+    session.print_note(&format!("{} is intact", args.file.display()));
     verified.print(session)
 }
 
@@ -119,10 +119,10 @@ async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Fai
     let report = report.map_err(|error| unreadable(&args.file, error))?;
     let verified = Verified::of(&report);
     for note in &report.notes {
-        session.say(&format!("note: {note}"));
+        session.print_note(&format!("note: {note}"));
     }
     for problem in &report.accepted {
-        session.say(&format!("accepted: {}", problem.detail));
+        session.print_note(&format!("accepted: {}", problem.detail));
     }
     if !report.problems.is_empty() {
         verified.print(session)?;
@@ -136,7 +136,7 @@ async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Fai
             None => failure,
         });
     }
-    session.say(&format!("{} is intact", args.file.display()));
+    session.print_note(&format!("{} is intact", args.file.display()));
     verified.print(session)?;
     match args.save_checkpoint.as_ref().zip(report.newest.as_ref()) {
         Some((path, newest)) => checkpoint::write_new(path, newest, session),
@@ -244,14 +244,14 @@ impl Verified {
     fn print(&self, session: &Session) -> Result<(), Failure> {
         if let Some(store) = &self.store {
             let last = store.last_checkpoint.as_ref().map_or("none".to_owned(), Shown::line);
-            session.say(&format!(
+            session.print_note(&format!(
                 "read {} checkpoints, {} registry records, and {} PostgreSQL records in {} segments\n\
                  last checkpoint: {last}",
                 store.checkpoints, self.summary.records, store.database_records, store.segments
             ));
         }
         for what in &self.not_checked {
-            session.say(&format!("not checked: {what}"));
+            session.print_note(&format!("not checked: {what}"));
         }
         session.print(self)
     }

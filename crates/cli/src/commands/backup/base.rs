@@ -8,7 +8,7 @@ use reeve_client::v1::base_backup::State;
 use tokio::time::Instant;
 
 use super::base_views::{Archive, Archives};
-use crate::args::dry_run::{DryRunArgs, tell};
+use crate::args::dry_run::{DryRunArgs, print_result};
 use crate::failure::{Exit, Failure, refused};
 use crate::output::Freshness;
 use crate::session::Session;
@@ -104,7 +104,10 @@ async fn wait_for_archive(session: &Session, request: &v1::CreateBaseBackupReque
             return Ok(());
         }
         if !std::mem::replace(&mut is_announced, true) {
-            session.say(&format!("waiting for the primary of {} to begin its WAL archive", request.group));
+            session.print_note(&format!(
+                "waiting for the primary of {} to begin its WAL archive",
+                request.group
+            ));
         }
         tokio::time::sleep(POLL).await;
     }
@@ -196,9 +199,9 @@ async fn follow(
     job: JobOf,
 ) -> Result<Option<v1::WalArchive>, Failure> {
     if args.trial.dry_run {
-        return tell(session, format!("this would {action}"), Archive::from(asked)).map(|()| None);
+        return print_result(session, format!("this would {action}"), Archive::from(asked)).map(|()| None);
     }
-    session.say(&format!("the primary was asked to {action}"));
+    session.print_note(&format!("the primary was asked to {action}"));
     if args.no_wait {
         return session.print(&Archive::from(asked)).map(|()| None);
     }
@@ -237,7 +240,7 @@ async fn poll(session: &Session, asked: &v1::WalArchive, job: JobOf) -> Result<v
             return Ok(archive);
         }
         if !archive.error.is_empty() && archive.error != shown {
-            session.say(&format!("still waiting; the primary cannot archive: {}", archive.error));
+            session.print_note(&format!("still waiting; the primary cannot archive: {}", archive.error));
             shown = archive.error;
         }
     }

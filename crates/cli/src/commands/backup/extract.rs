@@ -46,7 +46,7 @@ pub struct Extract {
 }
 
 /// A committed backup.
-struct Found {
+struct CommittedBackup {
     repository: Repository,
     tenant_id: String,
     id: String,
@@ -56,7 +56,7 @@ struct Found {
 /// The result of a search for backups in a store.
 #[derive(Default)]
 struct Search {
-    backups: Vec<Found>,
+    backups: Vec<CommittedBackup>,
     warnings: Vec<String>,
     /// The store has no key for the tenant.
     has_no_key: bool,
@@ -77,7 +77,7 @@ pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure>
     };
     let found = choose(&backups, &wanted.unwrap_or_default(), &args.backup.trim().to_ascii_lowercase())?;
     let taken = to_the_second(&Listed::from(found).data_time);
-    session.say(&format!("backup {} holds the data committed up to {taken}", found.id));
+    session.print_note(&format!("backup {} holds the data committed up to {taken}", found.id));
     if out == Path::new("-") {
         if io::stdout().is_terminal() {
             let failure = Failure::usage("a dump is binary, and standard output is a terminal", "");
@@ -113,7 +113,7 @@ async fn search(
     store: &Store,
     root_key: &KeyRing,
     wanted: Option<&str>,
-) -> Result<Vec<Found>, Failure> {
+) -> Result<Vec<CommittedBackup>, Failure> {
     let tenants = backup::tenants(store).await.map_err(unreadable)?;
     let tenants: Vec<_> = tenants.iter().filter_map(|id| TenantId::parse(id).ok()).collect();
     let searches = stream::iter(&tenants).map(|tenant| search_tenant(store, root_key, tenant, wanted));
@@ -133,7 +133,7 @@ async fn search(
     let mut backups = Vec::new();
     for search in searches {
         for warning in search.warnings {
-            session.complain(&format!("warning: {warning}"));
+            session.print_warning(&format!("warning: {warning}"));
         }
         backups.extend(search.backups);
     }
@@ -178,7 +178,7 @@ async fn search_tenant(
             {
                 return Ok(Search::default());
             }
-            Ok(Some(manifest)) => search.backups.push(Found {
+            Ok(Some(manifest)) => search.backups.push(CommittedBackup {
                 repository: repository.clone(),
                 tenant_id: tenant.to_string(),
                 id,
@@ -192,14 +192,19 @@ async fn search_tenant(
     Ok(search)
 }
 
-fn choose<'a>(backups: &'a [Found], tenant: &str, id: &str) -> Result<&'a Found, Failure> {
+fn choose<'a>(
+    backups: &'a [CommittedBackup],
+    tenant: &str,
+    id: &str,
+) -> Result<&'a CommittedBackup, Failure> {
     let owners: BTreeSet<&str> = backups.iter().map(|found| found.tenant_id.as_str()).collect();
     if id == LATEST && owners.len() > 1 {
         let what = format!("more than one tenant was named {tenant}");
         let failure = Failure::new(Exit::Conflict, what, Vec::from_iter(owners).join(", "));
         return Err(failure.fix("run this without --out to list their backups, and choose one with --backup"));
     }
-    let is_wanted = |found: &&Found| found.id == id || (id == LATEST && !found.manifest.is_point_in_time);
+    let is_wanted =
+        |found: &&CommittedBackup| found.id == id || (id == LATEST && !found.manifest.is_point_in_time);
     backups.iter().find(is_wanted).ok_or_else(|| {
         let which = if id == LATEST { String::new() } else { format!(" {id}") };
         Failure::new(Exit::NotFound, format!("the store has no backup{which} of {tenant}"), "")
@@ -207,7 +212,7 @@ fn choose<'a>(backups: &'a [Found], tenant: &str, id: &str) -> Result<&'a Found,
     })
 }
 
-async fn copy(session: &Session, found: &Found, mut to: impl Write) -> Result<(), Failure> {
+async fn copy(session: &Session, found: &CommittedBackup, mut to: impl Write) -> Result<(), Failure> {
     let bar = transfer::bar(session, "extracted", Some(found.manifest.parts.dump_bytes));
     let mut parts = found.repository.read(&found.id, &found.manifest.parts);
     while let Some(part) = parts.try_next().await.map_err(unreadable)? {
@@ -240,8 +245,8 @@ struct Listed {
     postgres_version: String,
 }
 
-impl From<&Found> for Listed {
-    fn from(found: &Found) -> Listed {
+impl From<&CommittedBackup> for Listed {
+    fn from(found: &CommittedBackup) -> Listed {
         let manifest = &found.manifest;
         Listed {
             slug: manifest.slug.clone(),

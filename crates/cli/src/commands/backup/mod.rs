@@ -44,7 +44,7 @@ enum Verb {
     #[command(
         after_help = "Examples:\n  reeve backup show cho-ray\n  reeve backup show cho-ray b_0123456789abcdef"
     )]
-    Show(Which),
+    Show(BackupArgs),
     Verify(Verify),
     Rm(remove::Remove),
     Extract(Box<extract::Extract>),
@@ -73,7 +73,7 @@ struct Create {
 }
 
 #[derive(Debug, Args)]
-struct Which {
+struct BackupArgs {
     /// The tenant's id or slug
     tenant: String,
     /// The backup's id
@@ -84,7 +84,7 @@ struct Which {
     backup: Option<String>,
 }
 
-impl Which {
+impl BackupArgs {
     fn backup(&self) -> String {
         self.backup.as_ref().unwrap_or(&self.id).trim().to_ascii_lowercase()
     }
@@ -97,7 +97,7 @@ impl Which {
 )]
 struct Verify {
     #[command(flatten)]
-    which: Which,
+    which: BackupArgs,
     /// Also restore the backup to a scratch database, and check that database.
     ///
     /// `reeve tenant status` shows the result.

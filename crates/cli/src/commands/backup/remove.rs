@@ -63,7 +63,7 @@ pub(super) async fn run(args: Remove, session: &Session) -> Result<(), Failure> 
     let response = session.api()?.backups().remove_backup(session.ask(request)).await;
     let operation = response.map_err(refused(NOT_REMOVED))?.into_inner().operation;
     if !args.trial.dry_run {
-        session.say(&format!("removing {backup}"));
+        session.print_note(&format!("removing {backup}"));
     }
     let would = format!("{backup} would be removed");
     finish(session, would, operation, args.trial, &args.wait).await

@@ -188,18 +188,18 @@ async fn restore(
     let report = |step: Step| match step {
         Step::ArchiveRead => {
             if let Some(time) = &args.time {
-                session.say(&time.explain_for_archive());
+                session.print_note(&time.explain_for_archive());
             }
         }
-        Step::Restoring => session.say("restoring a base backup"),
-        Step::Replaying => session.say("replaying WAL"),
+        Step::Restoring => session.print_note("restoring a base backup"),
+        Step::Replaying => session.print_note("replaying WAL"),
         Step::RestoringAgain => {
-            session.say("the server's clock has jumped; restoring again, to a later position")
+            session.print_note("the server's clock has jumped; restoring again, to a later position")
         }
     };
     let server = target.restore(request, &report).await.map_err(not_restored)?;
     for warning in &server.warnings {
-        session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
+        session.print_warning(&format!("warning: {}", warning.replace(char::is_control, " ")));
     }
     let folder = target.folder().display();
     Ok(Restored {

@@ -66,12 +66,15 @@ impl RegistryBackups {
 
     fn summary(&self) -> String {
         let mut text = match self.newest_age_ms {
-            Some(age_ms) => format!("the newest is {} old", crate::output::rough(age_ms)),
+            Some(age_ms) => format!("the newest is {} old", crate::output::rounded_duration(age_ms)),
             None if self.listed => "there is none yet".to_owned(),
             None => "they are not checked yet".to_owned(),
         };
         if self.overdue {
-            text = format!("{text}; changes have waited for {}", crate::output::rough(self.waited_ms));
+            text = format!(
+                "{text}; changes have waited for {}",
+                crate::output::rounded_duration(self.waited_ms)
+            );
         }
         match self.error.as_str() {
             "" => text,
@@ -96,7 +99,7 @@ impl StoreCopy {
             (0, 0, 0) if !self.pending_audit_records => "it is up to date".to_owned(),
             (backups, archives, behind_ms) => format!(
                 "it is at most {} behind; not copied yet: {backups} backups, {archives} WAL archives{}",
-                crate::output::rough(behind_ms),
+                crate::output::rounded_duration(behind_ms),
                 if self.pending_audit_records { ", audit records" } else { "" }
             ),
         };

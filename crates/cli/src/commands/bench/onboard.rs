@@ -110,7 +110,7 @@ pub async fn run(mut plan: OnboardArgs, session: &Session) -> Result<Report, Fai
     let run = reeve_client::request_id().replace('-', "");
     let run = &run[run.len().saturating_sub(8)..];
     let slugs: Vec<String> = (0..plan.tenants).map(|n| format!("bench-{run}-{n}")).collect();
-    session.say(&format!("{} tenants, named bench-{run}-…", slugs.len()));
+    session.print_note(&format!("{} tenants, named bench-{run}-…", slugs.len()));
     let mut kinds = vec![all("ONBOARD", &slugs, plan.at_once, |slug| onboard(api, &plan, slug)).await];
     if !plan.keep {
         kinds.push(all("OFFBOARD", &slugs, plan.at_once, |slug| offboard(api, slug)).await);

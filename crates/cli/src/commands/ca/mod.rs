@@ -92,7 +92,7 @@ pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
         Verb::Bundle => session.print(&Bundle { roots_pem: get(session).await?.roots_pem }),
         Verb::Sync => {
             session.follow_ca().await?;
-            session.say("your certificate and roots are up to date");
+            session.print_note("your certificate and roots are up to date");
             Ok(())
         }
         Verb::Renew(args) => renew(args, session).await,
@@ -167,7 +167,7 @@ async fn print(ca: Option<v1::Ca>, would: &str, trial: DryRunArgs, session: &Ses
         return trial.print(session, would.to_owned(), Status::from(ca.unwrap_or_default()));
     }
     if let Err(failure) = session.follow_ca().await {
-        session.say(&format!(
+        session.print_note(&format!(
             "warning: your own certificate was not updated (run `reeve ca sync` to retry): {}",
             failure.why
         ));

@@ -72,7 +72,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     if args.trial.dry_run {
         let would = format!("a stream to {} would be created; its tables were not checked", stream.sink);
         stream.id.clear();
-        return dry_run::tell(session, would, Stream::from(stream));
+        return dry_run::print_result(session, would, Stream::from(stream));
     }
 
     let id = stream.id.clone();
@@ -89,7 +89,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     let members = waited?;
     let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
     for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
-        session.complain(&format!(
+        session.print_warning(&format!(
             "warning: nothing is sent from group {group} until its PostgreSQL has restarted with wal_level = logical. \
              The restart briefly disconnects all its tenants. Wait for the group's maintenance window if it has one, or run: \
              reeve group restart {group}"

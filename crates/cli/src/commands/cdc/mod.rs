@@ -109,9 +109,11 @@ pub async fn run(args: Cdc, session: &Session) -> Result<(), Failure> {
             let removed = find(session, &target.stream).await?;
             remove(session, &removed, session.request_id(), target.trial.dry_run).await?;
             match target.trial.dry_run {
-                true => {
-                    dry_run::tell(session, format!("stream {removed} would be removed"), Removed { removed })
-                }
+                true => dry_run::print_result(
+                    session,
+                    format!("stream {removed} would be removed"),
+                    Removed { removed },
+                ),
                 false => session.print(&Removed { removed }),
             }
         }
@@ -195,7 +197,7 @@ pub async fn until_first_snapshots_end(session: &Session, tenant: &str) {
     while list(session, tenant, "").await.unwrap_or_default().iter().any(is_sending) {
         if !std::mem::replace(&mut is_announced, true) {
             session.phase("waiting for a change stream");
-            session.say(&format!(
+            session.print_note(&format!(
                 "waiting for the first snapshot of a change stream; see `reeve cdc status {tenant}`"
             ));
         }

@@ -102,10 +102,10 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
             }
             false => format!("stream {id} would be edited"),
         };
-        return dry_run::tell(session, would, Stream::from(stream));
+        return dry_run::print_result(session, would, Stream::from(stream));
     }
     if before.pending_edit != 0 && before.pending_edit != edit && stream.refused_edit == before.pending_edit {
-        session.complain("warning: this replaces an earlier edit that was not checked yet");
+        session.print_warning("warning: this replaces an earlier edit that was not checked yet");
     }
 
     let waited = tokio::select! {
@@ -125,13 +125,13 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     })?;
     waited?;
     if stream.sink != before.sink {
-        session.say(&format!(
+        session.print_note(&format!(
             "the new sink gets only the changes after the stream's current position; if the sink lacks the \
              earlier rows, run: reeve cdc resnapshot {id}"
         ));
     }
     if stream.edit == edit && !needs_check {
-        session.complain("warning: the tables were not checked, since no agent runs the stream");
+        session.print_warning("warning: the tables were not checked, since no agent runs the stream");
     }
     Ok(())
 }

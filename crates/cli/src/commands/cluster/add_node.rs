@@ -99,20 +99,20 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
     let mut prepared = AddNodeResult::below(&dir, time(token.expire_time));
     if args.trial.dry_run {
         let would = format!("{} would be written for a node at {}", dir.display(), args.api);
-        return dry_run::tell(session, would, prepared);
+        return dry_run::print_result(session, would, prepared);
     }
     config(&args, &dir, &picture).write(&prepared.config)?;
     let token_file = &prepared.token_file;
     files::write_secret(token_file, format!("{}\n", token.token)).map_err(|error| {
         Failure::error(format!("{} was not written", token_file.display()), error.to_string())
     })?;
-    session.say(&format!(
+    session.print_note(&format!(
         "copy {} and root.key to the node's machine; the token can be used once, until {}; then run these commands on that machine:",
         dir.display(),
         prepared.token_expire_time
     ));
     if args.wait {
-        session.say(&prepared.table());
+        session.print_note(&prepared.table());
         let known: Vec<u64> = picture.best.nodes.iter().map(|node| node.id).collect();
         let voting = membership::until(session, "the node to become a voter", |now| {
             let mut new = now.nodes.iter().filter(|node| !known.contains(&node.id));

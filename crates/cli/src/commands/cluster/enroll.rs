@@ -71,7 +71,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     let context = Context::new(&nodes, &ca, &cert, &key)?;
     let (name, is_current) = save_context(args.name, context, identity.credentials.spiffe().kind())?;
     remove_request(&dir)?;
-    session.say(&match is_current {
+    session.print_note(&match is_current {
         true => format!("{name} is the current context"),
         false => format!("the current context is unchanged; use this one with --context {name}"),
     });

@@ -90,9 +90,9 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
     if !args.no_context {
         let admin = &founded.admin;
         context_file::write(&args.name, &[args.api], &admin.ca, &admin.cert, &admin.key)?;
-        session.say(&format!("{} is the current context", args.name));
+        session.print_note(&format!("{} is the current context", args.name));
     }
-    session.say(&format!("start it with: reeve-registry --config {}", shell_word(&founded.config)));
+    session.print_note(&format!("start it with: reeve-registry --config {}", shell_word(&founded.config)));
     session.print(&InitResult {
         cluster: args.name,
         cluster_id: founded.cluster_id,

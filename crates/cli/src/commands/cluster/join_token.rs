@@ -128,14 +128,14 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
             false => "a standby and clones all data of",
         };
         let primary = existing.primary;
-        session.say(&format!("group {group} exists, so the agent joins it as {role} {primary}"));
+        session.print_note(&format!("group {group} exists, so the agent joins it as {role} {primary}"));
     }
     if args.trial.dry_run {
         let would = format!("a token would be created, usable once until {expire_time}");
         let minted = JoinTokenResult { token: None, file: None, expire_time };
-        return dry_run::tell(session, would, minted);
+        return dry_run::print_result(session, would, minted);
     }
-    session.say(&format!("usable once, until {expire_time}"));
+    session.print_note(&format!("usable once, until {expire_time}"));
     let token = match &args.out {
         None => Some(made.token),
         Some(file) => {

@@ -50,7 +50,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     let id = args.id;
     let picture = membership::before(session).await?;
     let voters_before = picture.voters().count();
-    session.say(&meaning(&picture, id)?);
+    session.print_note(&meaning(&picture, id)?);
     let whole = format!("{}/{id}", picture.best.cluster);
     let stake = Confirmation {
         expected: &whole,
@@ -71,14 +71,14 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
         let stays = picture.voters().filter(|node| node.id != id).count();
         let would = format!("node {id} would be removed permanently: {voters_before} → {stays} voters");
         let removed = RemoveNodeResult { id, voters_before, voters: stays };
-        return dry_run::tell(session, would, removed);
+        return dry_run::print_result(session, would, removed);
     }
     let gone = membership::until(session, "the node to be removed", |now| {
         let is_gone = now.leader_id != id && now.nodes.iter().all(|node| node.id != id);
         is_gone.then(|| now.nodes.iter().filter(|node| votes(node)).count())
     });
     let voters = gone.await?;
-    session.say("stop its process if it is running, and wipe its data folder");
+    session.print_note("stop its process if it is running, and wipe its data folder");
     session.print(&RemoveNodeResult { id, voters_before, voters })
 }
 

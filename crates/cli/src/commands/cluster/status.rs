@@ -112,7 +112,7 @@ impl WatchOutput {
     fn failed(&mut self, failure: &Failure, session: &Session) -> String {
         match self {
             WatchOutput::Json | WatchOutput::Yaml => {
-                session.complain(&format!("error: {failure}"));
+                session.print_warning(&format!("error: {failure}"));
                 String::new()
             }
             WatchOutput::Screen { .. } | WatchOutput::Blocks { .. } => {

@@ -50,7 +50,7 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     let picture = membership::before(session).await?;
     let (from, term) = (picture.best.leader_id, picture.best.term);
     if args.to == from {
-        session.say(&format!("node {from} is already the leader"));
+        session.print_note(&format!("node {from} is already the leader"));
         return session.print(&TransferResult { from, to: from, term, took_ms: 0 });
     }
     let began = Instant::now();
@@ -61,7 +61,7 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     if args.trial.dry_run {
         let to = answer.into_inner().to_node_id;
         let would = format!("node {to} would replace node {from} as the leader");
-        return dry_run::tell(session, would, TransferPlan { from, to });
+        return dry_run::print_result(session, would, TransferPlan { from, to });
     }
     let next = membership::until(session, "the next leader", |now| {
         (now.term > term && now.leader_id != from).then_some((now.leader_id, now.term))

@@ -175,7 +175,7 @@ async fn start(args: &Args) -> Result<Fleet> {
         .regions(args.regions.clone())
         .members(args.members.into())
         .registry_backups()
-        .restart(RestartPolicy::Everybody)
+        .restart(RestartPolicy::Always)
         .on_stage(stage_done);
     if args.has_external_group() {
         builder = builder.own_groups(args.regions.iter().skip(1).map(String::as_str));

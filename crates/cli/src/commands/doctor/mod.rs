@@ -63,7 +63,8 @@ pub struct Check {
     pub question: String,
     pub result: Level,
     /// A message that describes the result.
-    pub told: String,
+    #[serde(rename = "told")]
+    pub message: String,
     pub fix: String,
 }
 
@@ -74,7 +75,7 @@ impl Check {
             kind,
             question: question.into(),
             result,
-            told: String::new(),
+            message: String::new(),
             fix: String::new(),
         }
     }
@@ -97,7 +98,7 @@ impl Check {
     }
 
     fn message(mut self, message: impl Into<String>) -> Check {
-        self.told = message.into();
+        self.message = message.into();
         self
     }
 
@@ -136,14 +137,14 @@ impl Show for DoctorReport {
 }
 
 fn tick_of(check: &Check) -> ChecklistItem<'_> {
-    let is_well = matches!(check.result, Level::Ok | Level::Skipped) || check.told.is_empty();
+    let is_well = matches!(check.result, Level::Ok | Level::Skipped) || check.message.is_empty();
     ChecklistItem {
         result: check.result.as_str(),
         question: &check.question,
-        seen: if is_well { &check.told } else { "" },
+        seen: if is_well { &check.message } else { "" },
         found: match is_well {
             true => Vec::new(),
-            false => vec![(&check.told, &check.fix)],
+            false => vec![(&check.message, &check.fix)],
         },
     }
 }

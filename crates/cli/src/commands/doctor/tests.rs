@@ -103,7 +103,7 @@ fn of<'a>(checks: &'a [Check], kind: &str) -> &'a Check {
 fn only(checks: &[Check], kind: &str, level: Level, message: &str) {
     let found = of(checks, kind);
     assert_eq!(found.result, level, "{found:?}");
-    assert!(found.told.contains(message), "{found:?}");
+    assert!(found.message.contains(message), "{found:?}");
     assert!(!found.fix.is_empty(), "{found:?} does not say what to do");
     for other in checks.iter().filter(|other| other.kind != kind) {
         assert!(matches!(other.result, Level::Ok | Level::Skipped), "{other:?} in addition to {kind}");
@@ -119,8 +119,8 @@ fn a_valid_identity_passes_and_its_key_is_never_printed() {
     let hospital = TestCluster::founded("hospital");
     let checks = hospital.run_checks();
     all_well(&checks);
-    assert_eq!(of(&checks, "identity_matches").told, "you are spiffe://hospital/person/ann");
-    assert_eq!(of(&checks, "certificate_lives").told, "29 days left");
+    assert_eq!(of(&checks, "identity_matches").message, "you are spiffe://hospital/person/ann");
+    assert_eq!(of(&checks, "certificate_lives").message, "29 days left");
     let key = fs::read_to_string(hospital.context().key).unwrap();
     let message = DoctorReport::of(checks).json();
     for line in key.lines() {
@@ -319,9 +319,9 @@ fn clock_skew_and_version_differences_are_reported() {
     assert_eq!(clock(now).result, Level::Ok);
     assert_eq!(clock(now + Duration::from_secs(6)).result, Level::Ok, "the call itself took 2 s");
     let ahead = clock(now + Duration::from_secs(9));
-    assert_eq!((ahead.result, ahead.told.as_str()), (Level::Warning, "7.0 s apart"));
+    assert_eq!((ahead.result, ahead.message.as_str()), (Level::Warning, "7.0 s apart"));
     let behind = clock(now - Duration::from_secs(60));
-    assert_eq!((behind.result, behind.told.as_str()), (Level::Warning, "60.0 s apart"));
+    assert_eq!((behind.result, behind.message.as_str()), (Level::Warning, "60.0 s apart"));
     assert_eq!(node::clock(None, now, now).result, Level::Note);
     assert_eq!(node::version(env!("CARGO_PKG_VERSION")).result, Level::Ok);
     only(&[node::version("9.9.9")], "node_version", Level::Warning, "9.9.9");

@@ -49,7 +49,7 @@ pub async fn run(args: Offline, session: &Session) -> Result<(), Failure> {
         response.map_err(|status| Failure::from(status).doing(format!("{name} was not changed")))?;
     let group = response.into_inner().group;
     if !args.off && group.as_ref().is_some_and(|group| group.members.len() > 1) {
-        session.say(&format!(
+        session.print_note(&format!(
             "note: {name} cannot fail over without the registry; if its primary stops or loses all its standbys, \
              the group stays down until the site can reach the registry again"
         ));

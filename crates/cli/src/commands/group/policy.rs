@@ -121,9 +121,11 @@ pub(super) async fn send(
     };
     change.send(session).await?;
     match trial.dry_run {
-        true => {
-            dry_run::tell(session, format!("{what} would be changed"), serde_json::json!({ "group": group }))
-        }
+        true => dry_run::print_result(
+            session,
+            format!("{what} would be changed"),
+            serde_json::json!({ "group": group }),
+        ),
         false => super::status::show(group, session).await,
     }
 }

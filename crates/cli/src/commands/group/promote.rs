@@ -152,7 +152,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
         !is_repeat && after.epoch == begun.epoch && is_switchover && !begun.external,
     );
     if verdict.is_ok() {
-        session.say(&format!("{new} is the {role} of {group}"));
+        session.print_note(&format!("{new} is the {role} of {group}"));
     }
     change.print(session, String::new(), &after).await?;
     verdict
@@ -186,8 +186,8 @@ fn review_risk(
         (Action::Failover(_), Some(_)) => None,
         (_, Some(region)) => Some(format!("the primary of {} would move to region {region}", args.group)),
     };
-    session.complain(&Replication::from(status).candidates(old).plain());
-    session.complain(&format!(
+    session.print_warning(&Replication::from(status).candidates(old).plain());
+    session.print_warning(&format!(
         "warning: lag is measured against the last report of {old}, which may have accepted more writes since.\n\
          warning: if {old} has no standby in its quorum and is unreachable but still running, it keeps accepting \
          writes until it reaches the registry, and a failover loses those writes. Make sure that it is shut down, or \

@@ -60,14 +60,14 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
         return options.trial.print(session, would, shown);
     }
     if is_rolling {
-        session.say(&format!("restarting {group}{order}"));
+        session.print_note(&format!("restarting {group}{order}"));
     }
     let after =
         wait::until_done(session, before.clone(), |member| member.restart_requested, "has restarted").await?;
     if is_rolling {
         let status = status::replication(session, &group).await?;
         wait::for_replication(session, &group, status, promote::primary_pending).await?;
-        session.say(&format!("{} is the primary", promote::primary(session, &group).await?));
+        session.print_note(&format!("{} is the primary", promote::primary(session, &group).await?));
     }
     if let Some(old) = after.members.iter().find(|member| !member.supported) {
         let why = format!("agent {} is too old to restart PostgreSQL on request", old.name);
@@ -75,7 +75,7 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
             Failure::new(Exit::Conflict, format!("{group} was not restarted"), why).fix("upgrade the agent")
         );
     }
-    session.say(&format!("restarted {group}"));
+    session.print_note(&format!("restarted {group}"));
     session.print(&after)?;
     let earlier: Vec<_> =
         rejections(&before).map(|(member, setting)| (&member.name, &setting.name)).collect();

@@ -64,13 +64,13 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(group) => match replication_now(session, name).await {
             Ok(status) => (group, Some(Replication::from(&status))),
             Err(failure) => {
-                session.complain(&format!("warning: {}", failure.doing("roles and lag are not known")));
+                session.print_warning(&format!("warning: {}", failure.doing("roles and lag are not known")));
                 (group, None)
             }
         },
         Err(failure) if failure.exit == Exit::Unavailable => {
             let group = read(Level::Stale(Default::default())).await?;
-            session.complain(
+            session.print_warning(
                 "warning: the registry's leader does not answer, so this may be out of date; see `reeve cluster status`",
             );
             return session.print(&GroupDetail { group, replication: None });
@@ -88,7 +88,7 @@ async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageRespon
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) => {
             let failure = Failure::from(status).doing("the disks were not checked");
-            session.complain(&format!("warning: {failure}"));
+            session.print_warning(&format!("warning: {failure}"));
             Ok(Default::default())
         }
     }

@@ -37,7 +37,7 @@ pub(super) async fn until_done(
             if notice_at.take_if(|at| *at <= tokio::time::Instant::now()).is_some() {
                 let seen = member.last_seen_ms.map(|ms| format!("last seen {} s ago", ms / 1000));
                 let seen = seen.as_deref().unwrap_or("not connected");
-                session.say(&format!("waiting for agent {} ({seen})", member.name));
+                session.print_note(&format!("waiting for agent {} ({seen})", member.name));
             }
             tokio::time::sleep(POLL).await;
             match fetch(session, &group).await {
@@ -45,7 +45,7 @@ pub(super) async fn until_done(
                     let was_busy = |name: &str| config.members.iter().any(|m| m.name == name && is_busy(m));
                     let finished = now.members.iter().filter(|m| !is_busy(m) && was_busy(&m.name));
                     for member in finished.filter(|_| now.members.len() > 1) {
-                        session.say(&format!("{} {done}", member.name));
+                        session.print_note(&format!("{} {done}", member.name));
                     }
                     config = now;
                 }
@@ -71,7 +71,7 @@ pub(super) async fn for_replication(
         while let Some(what) = pending(&status) {
             let what = if has_leader { what } else { "the registry's leader".to_owned() };
             if what != printed {
-                session.say(&format!("waiting for {what}"));
+                session.print_note(&format!("waiting for {what}"));
                 printed = what;
             }
             tokio::time::sleep(POLL).await;

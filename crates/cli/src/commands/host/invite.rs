@@ -121,13 +121,13 @@ pub async fn run(invite: Invite, session: &Session) -> Result<(), Failure> {
         Invite::Agent(args) => agent(args)?.invite(options, session).await?,
     };
     if !matches!(invitation.role, Role::FirstNode { .. }) {
-        session.say(&format!("usable once, until {}", time(expire_time)));
+        session.print_note(&format!("usable once, until {}", time(expire_time)));
     }
     for note in &notes {
-        session.say(note);
+        session.print_note(note);
     }
     if common.trial.dry_run {
-        session.say(&format!("{} would be invited; nothing was changed", common.host));
+        session.print_note(&format!("{} would be invited; nothing was changed", common.host));
         return Ok(());
     }
     let text = invitation.text()?;

@@ -43,11 +43,11 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
 
     let (name, config) = (layout.service.name(), shell_word(&layout.config));
     if args.dir.is_some() {
-        session.say(&format!("start it with: {} --config {config}", layout.service.program()));
+        session.print_note(&format!("start it with: {} --config {config}", layout.service.program()));
     } else if args.no_start {
-        session.say(&format!("start it with: systemctl enable --now {name}"));
+        session.print_note(&format!("start it with: systemctl enable --now {name}"));
     } else {
-        session.say(&format!("{name} is running; its settings are in {config}"));
+        session.print_note(&format!("{name} is running; its settings are in {config}"));
     }
     Ok(())
 }

@@ -88,7 +88,7 @@ pub(crate) fn refuse(problems: &[Failure], session: &Session) -> Result<(), Fail
         return Ok(());
     };
     for problem in problems {
-        session.complain(&format!("✗ {problem}"));
+        session.print_warning(&format!("✗ {problem}"));
     }
     let what = match problems.len() {
         1 => "a check failed".to_owned(),

@@ -162,7 +162,7 @@ async fn scan(args: ScanArgs, session: &Session) -> Result<(), Failure> {
                 break;
             }
             Err(failure) => {
-                session.complain(&failure.to_string());
+                session.print_warning(&failure.to_string());
                 unseen += 1;
             }
         }
@@ -207,7 +207,7 @@ async fn plan(wanted: &[String], scheduling: SchedulingArgs, session: &Session) 
     }
     let slugs: Vec<&str> = operations.iter().map(|one| one.tenant_slug.as_str()).collect();
     let would = format!("the isolation of {} would be checked", slugs.join(", "));
-    dry_run::tell(session, would, Plan { operations })
+    dry_run::print_result(session, would, Plan { operations })
 }
 
 async fn scan_one(
@@ -223,7 +223,7 @@ async fn scan_one(
         ..Default::default()
     };
     let operation = begin(request, session).await?;
-    session.say(&format!("{tenant}: {}", operation.id));
+    session.print_note(&format!("{tenant}: {}", operation.id));
     let ended = wait::until_ended(session, &operation.id).await?;
     match ended.state() {
         operation::State::Done | operation::State::Undone => Ok(Scan::from(ended)),

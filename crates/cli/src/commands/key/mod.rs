@@ -177,7 +177,7 @@ async fn list(session: &Session) -> Result<v1::ListKeysResponse, Failure> {
 
 async fn show(session: &Session, is_dry_run: bool) -> Result<(), Failure> {
     if is_dry_run {
-        session.say("dry run: the change would be accepted; nothing was changed");
+        session.print_note("dry run: the change would be accepted; nothing was changed");
     }
     session.print(&Keys::from(list(session).await?))
 }
@@ -201,7 +201,7 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
             Ok(keys) => {
                 let waits = keys.waiting_for.join("; ");
                 if waits != said {
-                    session.say(&format!("waiting for {waits}"));
+                    session.print_note(&format!("waiting for {waits}"));
                     said = waits;
                 }
             }

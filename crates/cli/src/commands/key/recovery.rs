@@ -148,12 +148,12 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
         let unconfirmed =
             format!("{out} was written, but the cluster has not confirmed the key; run this command again");
         generation = send(false).await.map_err(|failure| failure.doing(unconfirmed))?;
-        session.say(&format!(
+        session.print_note(&format!(
             "wrote {out} ({}); put it in your safe, and remove it from this machine",
             new.id()
         ));
         if args.drop_old_keys {
-            session.say(
+            session.print_note(
                 "the new key cannot decrypt earlier registry backups: take a new backup before destroying the \
                  old key",
             );
@@ -195,7 +195,7 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
         return Err(failure.fix("`reeve key ls` shows what to keep in your safe"));
     }
     if !older_ids.is_empty() {
-        session.say(&format!(
+        session.print_note(&format!(
             "it also holds {}, so it can decrypt backups and saved copies that are older than this file",
             older_ids.join(", ")
         ));

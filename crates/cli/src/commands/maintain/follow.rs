@@ -36,14 +36,14 @@ async fn follow(session: &Session, mut run: v1::Maintenance) -> Result<v1::Maint
     while run.state() == State::Running {
         let line = Run::from(run.clone()).progress();
         if printed_at.elapsed() >= PRINT_EVERY && line != printed {
-            session.say(&format!(" {} {line}", session.paint(Colour::Yellow, "▸")));
+            session.print_note(&format!(" {} {line}", session.paint(Colour::Yellow, "▸")));
             (printed, printed_at) = (line, Instant::now());
         }
         sleep(POLL_EVERY).await;
         match super::get(session, &run.id).await {
             Ok(now) => run = now,
             Err(failure) if failure.exit == Exit::Unavailable => {
-                session.say(" the registry does not answer; still trying");
+                session.print_note(" the registry does not answer; still trying");
                 sleep(PRINT_EVERY).await;
             }
             Err(failure) => return Err(failure),

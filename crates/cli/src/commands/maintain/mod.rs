@@ -136,7 +136,7 @@ impl AnswerArgs {
         if self.no_wait || self.trial.dry_run {
             return self.trial.print(session, would, Run::from(run));
         }
-        session.say(&format!("{0}  (reeve maintain status {0} --wait)", run.id));
+        session.print_note(&format!("{0}  (reeve maintain status {0} --wait)", run.id));
         conclude(session, run).await
     }
 }

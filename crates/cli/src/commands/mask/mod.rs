@@ -97,14 +97,14 @@ pub fn warn_of_unchecked<'a>(
         }
     }
     if !unchecked.is_empty() {
-        session.complain(
+        session.print_warning(
             "warning: a whole table, index or materialized view may fail to load if one masked value violates a \
              constraint, makes an expression fail, or fits no partition; to check, load a masked export with \
              `pg_restore --exit-on-error`",
         );
     }
     for what in &unchecked {
-        session.complain(&format!("  {NOT_CHECKED}{what}"));
+        session.print_warning(&format!("  {NOT_CHECKED}{what}"));
     }
     (unchecked, others)
 }

@@ -111,7 +111,7 @@ pub async fn whoami(session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::WhoAmIRequest {});
     let answer = session.api()?.access().who_am_i(request).await?.into_inner();
     if answer.freshness.is_some_and(|freshness| freshness.stale) {
-        session.complain("the node that answered has no quorum, so your permissions may be out of date");
+        session.print_warning("the node that answered has no quorum, so your permissions may be out of date");
     }
     session.print(&CurrentPrincipal {
         principal: Shown::from(answer.principal.unwrap_or_default()),

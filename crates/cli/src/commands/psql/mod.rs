@@ -42,7 +42,7 @@ pub async fn run(args: Psql, session: &Session) -> Result<(), Failure> {
     if let Some(personal) = args.personal.create(session, &args.target).await? {
         let ended = process::run(&personal.login, &args.arguments).await;
         personal.release(session).await;
-        session.renew().await.unwrap_or_else(|warning| session.say(&warning));
+        session.renew().await.unwrap_or_else(|warning| session.print_note(&warning));
         #[allow(
             clippy::disallowed_methods,
             reason = "this command exits with psql's code, and nothing is left to do"

@@ -120,13 +120,13 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
         false => session.print(&results)?,
     }
     if !secured.is_empty() {
-        session.say(&format!(
+        session.print_note(&format!(
             "some tables have row-level security in {}; the rows that it hides are left out",
             some_names(&secured)
         ));
     }
     for failed in &results.failed {
-        session.complain(&format!("{}: {}", failed.tenant, crate::output::printable(&failed.error)));
+        session.print_warning(&format!("{}: {}", failed.tenant, crate::output::printable(&failed.error)));
     }
     match results.failed.len() {
         0 => Ok(()),
@@ -157,7 +157,8 @@ async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Fail
         .map(|copy| copy.slug)
         .collect();
     if !copies.is_empty() {
-        session.say(&format!("copies are left out unless --tenant names them: {}", some_names(&copies)));
+        session
+            .print_note(&format!("copies are left out unless --tenant names them: {}", some_names(&copies)));
     }
     let missing = (args.tenant.iter()).find(|name| !tenants.iter().any(|tenant| is_named(tenant, name)));
     if missing.is_some() || tenants.is_empty() {

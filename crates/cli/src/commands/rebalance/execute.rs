@@ -17,7 +17,7 @@ pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session
     let (total, mut first_failure) = (moves.len(), None);
     let jobs = moves.iter_mut().enumerate().map(|(index, step)| async move {
         let Move { slug, from_group, to_group, .. } = &*step;
-        session.say(&format!("{} of {total}: {slug} from {from_group} to {to_group}", index + 1));
+        session.print_note(&format!("{} of {total}: {slug} from {from_group} to {to_group}", index + 1));
         let result = move_one(step, options, session).await;
         (step, result)
     });
@@ -33,7 +33,7 @@ pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session
         if !matches!(step.outcome, Outcome::Refused | Outcome::Undone) {
             return Err(failed);
         }
-        session.say(&format!(" {}", step.error));
+        session.print_note(&format!(" {}", step.error));
         first_failure.get_or_insert(failed);
         Ok(())
     });
@@ -71,9 +71,9 @@ async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Resu
     })?;
     step.outcome = Outcome::Unknown;
     let id = wait::started(response.into_inner().operation)?.id;
-    session.say(&format!("{id}  (reeve op watch {id})"));
+    session.print_note(&format!("{id}  (reeve op watch {id})"));
     if options.switching.switch_mode == SwitchMode::Manual {
-        session.say(&format!("When its copy is ready, run `reeve tenant switch {}`.", step.slug));
+        session.print_note(&format!("When its copy is ready, run `reeve tenant switch {}`.", step.slug));
     }
     step.operation = Some(id.clone());
     let ended = wait::until_ended(session, &id).await?;

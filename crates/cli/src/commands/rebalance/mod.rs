@@ -80,12 +80,12 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
         return args.trial.print(session, summary, plan).and(verdict);
     }
     if plan.moves.is_empty() {
-        session.say(&summary);
+        session.print_note(&summary);
         return session.print(&plan).and(verdict);
     }
     let shown = format!("{summary}\n\n{}\n", plan.page().shown(&session.page_options())?);
     if args.yes || !question::can_ask() {
-        session.say(&shown);
+        session.print_note(&shown);
     } else if !is_confirmed(format!("{shown}\nBegin? [y/N]")).await? {
         return Err(Failure::usage(NOT_MOVED, "it was not confirmed"));
     }

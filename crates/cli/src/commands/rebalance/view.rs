@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::failure::{Exit, Failure};
 use crate::output::moving::{Plan as Inspection, short_time};
-use crate::output::{Page, Show, ago_ms, bytes, col, rough, spare, table, wrap};
+use crate::output::{Page, Show, ago_ms, bytes, col, rounded_duration, spare, table, wrap};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Plan {
@@ -284,7 +284,7 @@ impl Group {
             change(|totals| bytes(totals.size_bytes)),
             self.disk_bytes.map_or_else(|| "not checked".to_owned(), bytes),
             change(|totals| percent(totals.query_seconds_per_second)),
-            self.load_window_ms.map(rough).unwrap_or_default(),
+            self.load_window_ms.map(rounded_duration).unwrap_or_default(),
         ]
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn recover(
     }
     let target = forecast.new_group.as_str();
     if !lost.is_empty() {
-        admin.say(&format!("starting PostgreSQL as the new group {target}"));
+        admin.print_note(&format!("starting PostgreSQL as the new group {target}"));
         machine.start_agent(admin, &machine.agent_name_in(target), forecast.region.as_str(), target).await?;
     }
     // Tenants that an earlier run has recovered must keep the settings that they have.
@@ -129,7 +129,7 @@ async fn fence(group: &str, admin: &Session) -> Result<(), Failure> {
     };
     let response = admin.api()?.groups().fence_group(admin.ask(request)).await;
     response.map_err(refused(format!("{group} was not fenced")))?;
-    admin.say(&format!("{group} does not answer, and is now fenced"));
+    admin.print_note(&format!("{group} does not answer, and is now fenced"));
     Ok(())
 }
 
@@ -177,7 +177,7 @@ async fn recover_group(
             response.into_inner().evacuation.unwrap_or_default()
         }
     };
-    admin.say(&match running.tenants.is_empty() {
+    admin.print_note(&match running.tenants.is_empty() {
         true => format!("looking for newer tenants in the WAL archive of {name}"),
         false => format!("recovering the tenants of {name}, each from its newest state in the store"),
     });

@@ -6,8 +6,8 @@
 //! The command keeps its progress in a file, so a second run continues where the first run stopped.
 
 mod advice;
-mod aftermath;
 mod check;
+mod final_check;
 mod groups;
 mod key;
 mod outcome;
@@ -113,7 +113,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let is_continued = earlier.is_some();
     let mut progress = match earlier {
         Some(earlier) => {
-            session.say("continuing the earlier recovery");
+            session.print_note("continuing the earlier recovery");
             earlier
         }
         None => {
@@ -127,13 +127,13 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     }
     let recovered = groups::recover(machine, &mut progress, checked.answering, &admin).await?;
     if let Err(failure) = machine.account.save_sql_identity(&progress.forecast.cluster, &admin).await {
-        session.complain(&format!("warning: {}", failure.doing("`reeve psql` has no identity yet")));
+        session.print_warning(&format!("warning: {}", failure.doing("`reeve psql` has no identity yet")));
     }
-    aftermath::protect(&admin, &recovered.evacuations, progress.forecast.new_group.as_str()).await;
+    final_check::protect(&admin, &recovered.evacuations, progress.forecast.new_group.as_str()).await;
     let report = Report::actual(&progress, &recovered, machine, &source);
     session.print(&report)?;
     if let Some(instructions) = machine.instructions() {
-        session.say(&instructions);
+        session.print_note(&instructions);
     }
     report.verdict()
 }
@@ -147,7 +147,7 @@ fn restore_registry(
     takeover: &Takeover,
     session: &Session,
 ) -> Result<Progress, Failure> {
-    session.say("restoring the registry");
+    session.print_note("restoring the registry");
     let staging = progress::staging(machine);
     // Remove the folder that an interrupted run may have left. If that fails, creating the folder fails too and
     // reports the error.
@@ -188,7 +188,7 @@ async fn start_registry(
         Failure::usage("the recovery cannot continue", why).fix("run the command as the user who began it")
     })?;
     let admin = machine::session_as(&context, session);
-    session.say("starting the registry");
+    session.print_note("starting the registry");
     if machine.start_node(&admin).await?.cluster_id != progress.cluster_id {
         let why = format!(
             "the context {cluster} points to a different cluster from the one that was restored here"

@@ -38,7 +38,7 @@ pub(super) async fn run(args: &Recover, source: &Source, session: &Session) -> R
     // Under root, PostgreSQL runs as another user, who must reach its files.
     fs::set_permissions(&path, Permissions::from_mode(0o711)).context("cannot prepare the folder")?;
     let mut machine = Machine::for_rehearsal(&path)?;
-    session.say(&format!("rehearsing in {}; the store is only read", path.display()));
+    session.print_note(&format!("rehearsing in {}; the store is only read", path.display()));
     let rehearsed = signals.or(recover(args, source, &mut machine, session)).await;
     machine.stop().await;
     let removed = folder

@@ -16,7 +16,7 @@ use super::source::Source;
 use crate::commands::group::evacuation;
 use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
 use crate::failure::Failure;
-use crate::output::{Page, Show, col, lines, pairs, rough, table, to_the_second, wide, wrap};
+use crate::output::{Page, Show, col, lines, pairs, rounded_duration, table, to_the_second, wide, wrap};
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -183,7 +183,7 @@ impl Show for Report {
         match self.rehearsal_ms {
             Some(took) => page.and(Page::sentences(format!(
                 "This was a rehearsal. It took {}, and changed nothing. The commands above are for a real recovery.",
-                rough(took)
+                rounded_duration(took)
             ))),
             None => page,
         }

@@ -52,7 +52,7 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
         }
         let explanation = metadata.remove("explanation");
         if let Some(explanation) = explanation.filter(|explanation| !explanation.is_empty()) {
-            session.say(&explanation);
+            session.print_note(&explanation);
         }
         Failure::from(status)
     })?;
@@ -68,7 +68,7 @@ fn warn_stale(session: &Session, age_ms: Option<u64>) {
         Some(ms) => format!("up to {} s old", ms.div_ceil(1000)),
         None => "out of date".to_owned(),
     };
-    session.complain(&format!(
+    session.print_warning(&format!(
         "{} the node that answered has no quorum, so this answer may be {age}; see `reeve cluster status`",
         session.paint(Colour::Yellow, "warning:")
     ));

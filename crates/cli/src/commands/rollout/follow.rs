@@ -53,7 +53,7 @@ pub(super) async fn follow(session: &Session, mut rollout: v1::Rollout) -> Resul
     loop {
         for tenant in rollout.tenants.iter().filter(|tenant| tenant.failed) {
             if failed.insert(tenant.tenant_id.clone()) {
-                session.say(&format!(" {} {} failed", session.paint(Colour::Red, "✗"), tenant.slug));
+                session.print_note(&format!(" {} {} failed", session.paint(Colour::Red, "✗"), tenant.slug));
             }
         }
         let is_migrating = rollout.waves.iter().any(|wave| wave.running_count > 0);
@@ -63,14 +63,14 @@ pub(super) async fn follow(session: &Session, mut rollout: v1::Rollout) -> Resul
         let line = View::from(rollout.clone()).progress();
         let is_due = printed_wave != Some(rollout.current_wave) || printed_at.elapsed() >= PRINT_EVERY;
         if is_due && line != printed {
-            session.say(&format!(" {} {line}", session.paint(Colour::Yellow, "▸")));
+            session.print_note(&format!(" {} {line}", session.paint(Colour::Yellow, "▸")));
             (printed, printed_at, printed_wave) = (line, Instant::now(), Some(rollout.current_wave));
         }
         tokio::time::sleep(POLL_EVERY).await;
         match super::get(session, &rollout.id).await {
             Ok(now) => rollout = now,
             Err(failure) if failure.exit == Exit::Unavailable => {
-                session.say(" the registry does not answer; still trying");
+                session.print_note(" the registry does not answer; still trying");
                 tokio::time::sleep(PRINT_EVERY).await;
             }
             Err(failure) => return Err(failure),

@@ -148,10 +148,10 @@ async fn list_down_scripts(session: &Session, target: &Target) -> Result<String,
     let response = response.map_err(|status| schema::refused(status, STAYS))?;
     let planned = response.into_inner().rollout.unwrap_or_default();
     let versions = schema::Versions::of(session, &planned.channel).await?;
-    let scripts = schema::way_back::down_scripts(session, &versions, planned.down_versions).await;
+    let scripts = schema::downgrade::down_scripts(session, &versions, planned.down_versions).await;
     let heading =
         format!("The tenants of {} go back to the versions they had before {}", planned.channel, planned.id);
-    schema::way_back::list(session, &versions, &heading, &scripts);
+    schema::downgrade::list(session, &versions, &heading, &scripts);
     Ok(planned.id)
 }
 

@@ -123,7 +123,7 @@ pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         (rollout.id, rollout.create_time, rollout.end_time) = (String::new(), None, None);
     } else if rollout.state() == v1::rollout::State::Running {
-        session.say(&format!("{0}  (reeve rollout status {0} --wait)", rollout.id));
+        session.print_note(&format!("{0}  (reeve rollout status {0} --wait)", rollout.id));
     }
     super::answer(session, rollout, args.trial, "started", !args.wait.no_wait).await
 }

@@ -83,7 +83,7 @@ async fn check(session: &Session, of: &v1::GetSchemaStatusRequest) -> Result<(),
             return Err(Failure::new(Exit::TimedOut, "stopped waiting", why).fix(fix));
         }
         if shown.elapsed().as_secs() >= 5 {
-            session.say(&format!("{pending} tenants left to check"));
+            session.print_note(&format!("{pending} tenants left to check"));
             shown = Instant::now();
         }
         tokio::time::sleep(POLL_EVERY).await;

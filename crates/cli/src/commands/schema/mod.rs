@@ -1,6 +1,7 @@
 //! `reeve schema`: pushes migration folders to the registry, and shows the stored migrations.
 
 mod current_user;
+pub(crate) mod downgrade;
 mod drift;
 mod history;
 mod option_args;
@@ -14,7 +15,6 @@ mod upload;
 mod versions;
 mod views;
 mod warnings;
-pub(crate) mod way_back;
 
 pub(crate) use show::words_of;
 
@@ -111,7 +111,7 @@ async fn delete(
     let response = session.api()?.schemas().delete_schema(session.ask(request)).await;
     response.map_err(|status| refused(status, &stake.stays))?;
     match trial.dry_run {
-        true => crate::args::dry_run::tell(
+        true => crate::args::dry_run::print_result(
             session,
             format!("{channel} would be deleted"),
             Deleted { deleted: channel },

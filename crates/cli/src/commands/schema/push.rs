@@ -121,10 +121,10 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         || !options.histories.is_empty()
         || matches!(folder.layout, Layout::Atlas | Layout::Hasura);
     for warning in &folder.warnings {
-        session.say(&format!("warning: {warning}"));
+        session.print_note(&format!("warning: {warning}"));
     }
     if let Some(named) = folder.manifest_channel.as_ref().filter(|named| *named != channel) {
-        session.say(&format!("warning: versions.toml names channel {named}; pushing to {channel}"));
+        session.print_note(&format!("warning: versions.toml names channel {named}; pushing to {channel}"));
     }
 
     let (search_path, history_table) = args.tool.settings(folder.layout, &before)?;
@@ -168,18 +168,18 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     let has_tenants = response.schema.as_ref().is_none_or(|schema| schema.tenant_count > 0);
     let warnings = super::warnings::report(session, &folder, &response.added_versions, has_tenants);
     for warning in args.history.warnings(&folder, &before) {
-        session.complain(&format!("warning: {warning}"));
+        session.print_warning(&format!("warning: {warning}"));
     }
     let mut result = PushResult::new(response, check, warnings, uploaded_bytes, args.trial.dry_run);
     result.history = options.changes.report(&before);
     if let Some(baseline) = &result.history.baseline {
-        session.say(&format!(
+        session.print_note(&format!(
             "note: only new tenants run {baseline}, and it was not checked against the versions that it replaces; \
              `reeve schema drift {channel}` compares the existing tenants with it"
         ));
     }
     for name in &result.out_of_order_versions {
-        session.say(&format!(
+        session.print_note(&format!(
             "note: {name} sorts before a version that was pushed earlier, and is applied after it"
         ));
     }

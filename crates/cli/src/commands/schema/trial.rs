@@ -77,11 +77,11 @@ async fn ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let ended = loop {
         match tokio::time::timeout(REMINDER, &mut ending).await {
             Ok(ended) => break ended?,
-            Err(_) => session.say(&format!("the trial is still running; see `reeve op get {id}`")),
+            Err(_) => session.print_note(&format!("the trial is still running; see `reeve op get {id}`")),
         }
     };
     for warning in &ended.warnings {
-        session.complain(&format!("warning: {warning}"));
+        session.print_warning(&format!("warning: {warning}"));
     }
     Ok(ended)
 }

@@ -89,12 +89,12 @@ impl Versions {
         let (text, meant) = (text.trim(), file(found.number));
         let Some(other) = found.other else {
             if found.number > 0 {
-                session.say(&format!("note: version {text} is {meant}"));
+                session.print_note(&format!("note: version {text} is {meant}"));
             }
             return Ok(found.number);
         };
         if !may_ask || !question::can_ask() {
-            session.complain(&format!(
+            session.print_warning(&format!(
                 "warning: version {text} is {meant}, by its place in the channel; for {}, write {}",
                 file(other),
                 self.name(other)

@@ -37,7 +37,7 @@ pub(super) fn report(
         let path = &version.down_file.as_ref().unwrap_or(&version.file).path;
         let errors = match version.down(folder.layout) {
             Ok(Some(script)) if script.statements.is_empty() => {
-                session.say(&format!(
+                session.print_note(&format!(
                     "warning: {path}: the down script is empty, so a rollback undoes nothing, and \
                      the next rollout runs this version a second time"
                 ));
@@ -47,7 +47,7 @@ pub(super) fn report(
             Err(error) => vec![error.to_string()],
         };
         if let Some(error) = errors.first() {
-            session.say(&format!("warning: this down script cannot run: {error}"));
+            session.print_note(&format!("warning: this down script cannot run: {error}"));
         }
     }
     // If there are too many warnings, show the last ones. In a long history, only the newest versions will run on
@@ -55,12 +55,12 @@ pub(super) fn report(
     let printed = if has_tenants { warnings.as_slice() } else { &[] };
     let hidden = printed.len().saturating_sub(SHOWN_MAX);
     if hidden > 0 {
-        session.say(&format!(
+        session.print_note(&format!(
             "warning: {hidden} warnings about earlier versions are left out; -o json lists all"
         ));
     }
     for warning in &printed[hidden..] {
-        session.say(&format!("warning: {warning}"));
+        session.print_note(&format!("warning: {warning}"));
     }
     let view = |warning: reeve_schema::Warning| Warning {
         path: warning.path,
@@ -78,7 +78,7 @@ pub(super) fn about_statistics(session: &Session, folder: &Folder, added: &[Stri
         for statement in &version.up.statements {
             if matches!(&statement.action, Action::CreateExtension(extension) if extension.name == STATISTICS)
             {
-                session.complain(&format!(
+                session.print_warning(&format!(
                     "warning: {}:{}: {STATISTICS} is left out, unless the agent's isolation.extensions lists it; \
                      `reeve tenant activity` shows a tenant's statements without it",
                     version.file.path, statement.line
@@ -105,7 +105,7 @@ pub(super) fn about_roles(
         .iter()
         .filter(|names| names.len() > 1)
     {
-        session.complain(&format!(
+        session.print_warning(&format!(
             "warning: {} map to the same role in a tenant, so that role gets all of their grants and policies",
             names.join(" and ")
         ));
@@ -149,7 +149,7 @@ pub(super) fn about_roles(
     }
     for (warning, places) in places {
         let more = if places.len() > 1 { format!(" and {} more", places.len() - 1) } else { String::new() };
-        session.complain(&format!("warning: {}{more}: {warning}", places[0]));
+        session.print_warning(&format!("warning: {}{more}: {warning}", places[0]));
     }
     Ok(())
 }

@@ -87,16 +87,17 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     }
     if args.trial.dry_run {
         if machine.has_external_server() {
-            session
-                .complain("not checked: tenants on the server, because a dry run creates no scratch tenant");
+            session.print_warning(
+                "not checked: tenants on the server, because a dry run creates no scratch tenant",
+            );
         }
         let would =
             format!("every check passed, and cluster {} would be set up on {}", args.name, machine.host);
-        return dry_run::tell(session, would, json!({ "cluster": args.name, "host": machine.host }));
+        return dry_run::print_result(session, would, json!({ "cluster": args.name, "host": machine.host }));
     }
 
     let _lock = machine.lock()?;
-    session.say(match is_new {
+    session.print_note(match is_new {
         true => "every check passed; creating the cluster",
         false => "the cluster already exists on this machine; the parts that are set up keep their settings",
     });
@@ -113,17 +114,17 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
             machine.start_node(&admin).await?;
         }
     }
-    session.say("the node is running; starting the agent");
+    session.print_note("the node is running; starting the agent");
     let group = machine.start_agent(&admin, &machine.agent_name(), &args.region, &group).await?;
     let url = store.url.clone();
     if !is_added {
-        session.say("the agent is ready; testing and adding the store");
+        session.print_note("the agent is ready; testing and adding the store");
         store.add(&group.region, &admin).await?;
     }
     machine.account.save_sql_identity(&args.name, &admin).await?;
     store::wait_for_registry_backup(&admin).await?;
     if let Some(instructions) = machine.instructions() {
-        session.say(&instructions);
+        session.print_note(&instructions);
     }
     session.print(&Summary::new(&machine, args.name, group, url)?)
 }

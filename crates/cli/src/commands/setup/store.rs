@@ -98,7 +98,7 @@ pub(super) async fn wait_for_registry_backup(admin: &Session) -> Result<(), Fail
         if began.elapsed() > REGISTRY_BACKUP_WAIT {
             let error = statuses.iter().find(|status| !status.error.is_empty());
             let why = error.map(|status| format!(": {}", status.error)).unwrap_or_default();
-            admin.complain(&format!(
+            admin.print_warning(&format!(
                 "warning: the store holds no backup of the registry yet{why}; see `reeve status`"
             ));
             return Ok(());

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::plain;
 use crate::session::Session;
 
-pub type Found = Result<Vec<Finding>, Failure>;
+pub type CheckFindings = Result<Vec<Finding>, Failure>;
 
 /// At most this many problems of one kind are listed. If there are more, a final finding names the command that lists
 /// them all.
@@ -35,7 +35,7 @@ pub fn registry(view: &ClusterView) -> Vec<Finding> {
     of_alarms(all)
 }
 
-pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> Found {
+pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> CheckFindings {
     let view = view.as_ref().map_err(Failure::clone)?;
     // If the caller may not list groups, `fetch_view` hides the error and returns no group alarms. List the groups
     // again here, so that the error is reported.
@@ -43,7 +43,7 @@ pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> F
     Ok(of_alarms(view.group_alarms.clone()))
 }
 
-pub async fn postgres(session: &Session) -> Found {
+pub async fn postgres(session: &Session) -> CheckFindings {
     let listed = group::list(session, "", node_status::stale().read).await?;
     Ok(super::postgres::findings(&listed.groups))
 }
@@ -55,7 +55,7 @@ fn of_alarms(all: Vec<Alarm>) -> Vec<Finding> {
     shorten(found.collect(), "reeve cluster check")
 }
 
-pub async fn alerts(session: &Session) -> Found {
+pub async fn alerts(session: &Session) -> CheckFindings {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListAlertsRequest { page_size: 1000, page_token, ..Default::default() };
@@ -78,7 +78,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
     finding(level, what, fix)
 }
 
-pub async fn tenants(session: &Session) -> Found {
+pub async fn tenants(session: &Session) -> CheckFindings {
     // Ask for warnings about active tenants only, because a tenant always has a warning while it is suspended, being
     // provisioned or being deleted.
     let (bad, warned, unknown) = tokio::try_join!(
@@ -118,7 +118,7 @@ async fn with_health(
     Ok(pairs.map(|(tenant, its)| (tenant.slug, format!("{}: {}", its.condition, its.message))).collect())
 }
 
-pub async fn locks(session: &Session) -> Found {
+pub async fn locks(session: &Session) -> CheckFindings {
     let request = v1::ListTenantLoadRequest {
         order: v1::list_tenant_load_request::Order::LockWaits.into(),
         limit: NAMED_MAX as u32 + 1,
@@ -140,7 +140,7 @@ pub async fn locks(session: &Session) -> Found {
     Ok(found)
 }
 
-pub async fn operations(session: &Session) -> Found {
+pub async fn operations(session: &Session) -> CheckFindings {
     let (mut stuck, _) = op::list(session, "", operation::State::Stuck, STUCK_READ_MAX).await?;
     // Skip abandoned operations. They stay in the state `Stuck`, but have ended and cannot be retried or cancelled.
     stuck.retain(|operation| operation.end_time.is_none());
@@ -155,7 +155,7 @@ fn of_stuck(operation: &v1::Operation) -> Finding {
     finding(Level::Failure, what, fix)
 }
 
-pub async fn rollouts(session: &Session) -> Found {
+pub async fn rollouts(session: &Session) -> CheckFindings {
     let request = session.ask(v1::ListRolloutsRequest::default());
     let all = session.api()?.migrations().list_rollouts(request).await?.into_inner().rollouts;
     let paused = all.iter().filter(|one| one.state() == rollout::State::Paused).map(|one| {
@@ -167,7 +167,7 @@ pub async fn rollouts(session: &Session) -> Found {
     Ok(shorten(paused.collect(), "reeve rollout ls"))
 }
 
-pub async fn maintenance(session: &Session) -> Found {
+pub async fn maintenance(session: &Session) -> CheckFindings {
     let request = session.ask(v1::ListMaintenanceRequest::default());
     let mut client = session.api()?.maintenance();
     let all = client.list_maintenance(request).await?.into_inner().runs;
@@ -188,7 +188,7 @@ pub async fn maintenance(session: &Session) -> Found {
     Ok(shorten(failed.collect(), "reeve maintain ls"))
 }
 
-pub async fn approvals(session: &Session) -> Found {
+pub async fn approvals(session: &Session) -> CheckFindings {
     let request = session.ask(v1::ListApprovalsRequest::default());
     let all = session.api()?.policies().list_approvals(request).await?.into_inner().approvals;
     let pending = all.iter().filter(|one| one.state() == v1::approval::State::Pending).map(|one| {

@@ -62,7 +62,10 @@ pub async fn run(_: Status, session: &Session) -> Result<(), Failure> {
     report.outcome()
 }
 
-async fn on_leader(has_leader: bool, check: impl Future<Output = checks::Found>) -> checks::Found {
+async fn on_leader(
+    has_leader: bool,
+    check: impl Future<Output = checks::CheckFindings>,
+) -> checks::CheckFindings {
     match has_leader {
         true => check.await,
         false => Err(Failure::new(Exit::Unavailable, "the registry has no leader", "")),

@@ -246,7 +246,7 @@ fn is_match(pattern: &str, name: &str) -> bool {
 }
 
 fn read(path: &Path, session: &Session) -> Result<Vec<Listed>, Failure> {
-    let warn = |message: String| session.complain(&format!("warning: {}: {message}", path.display()));
+    let warn = |message: String| session.print_warning(&format!("warning: {}: {message}", path.display()));
     file::read(path).and_then(|file| parse(&file.text, warn)).map_err(|why| {
         Failure::usage(format!("{} cannot be read", path.display()), why)
             .fix("write one database on each line, or CSV with the header database,slug,name,domain")

@@ -59,7 +59,7 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     let operation = start(&args, session, &not_exported).await?.unwrap_or_default();
     if args.trial.dry_run {
         let would = format!("{} would be exported to {}", args.tenant, args.file.display());
-        return dry_run::tell(session, would, dry_run::unborn(operation));
+        return dry_run::print_result(session, would, dry_run::unborn(operation));
     }
     let Some(partial) = partial else {
         let to_stdout = async |agent| receive(session, agent, tokio::io::stdout()).await.map(drop);
@@ -110,11 +110,11 @@ async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) ->
     let (warnings, others): (Vec<&str>, Vec<&str>) =
         proof.partition(|line| line.starts_with(reeve_domain::machine::frozen_text::WARNING));
     for warning in warnings {
-        session.complain(warning);
+        session.print_warning(warning);
     }
     if args.masking.mask.is_some() {
         for line in mask::warn_of_unchecked(session, others.into_iter()).1 {
-            session.say(&line);
+            session.print_note(&line);
         }
     }
     Ok(())

@@ -142,11 +142,13 @@ pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
     if listed.tenants.is_empty() && !group.is_empty() {
         let found = crate::commands::group::get(&group, session).await;
         if found.is_err_and(|failure| failure.reason == Some(v1::ErrorReason::GroupNotFound)) {
-            session.say(&format!("warning: there is no group {group}; `reeve group ls` lists the groups"));
+            session.print_note(&format!(
+                "warning: there is no group {group}; `reeve group ls` lists the groups"
+            ));
         }
     }
     if !listed.next_page_token.is_empty() {
-        session.say("there are more tenants; a higher --limit lists them");
+        session.print_note("there are more tenants; a higher --limit lists them");
     }
     match with_overviews {
         true => session.print(&Overviews::from(listed)),

@@ -10,7 +10,7 @@ use crate::args::dry_run::DryRunArgs;
 use crate::args::locks::LockArgs;
 use crate::args::scheduling::SchedulingArgs;
 use crate::commands::cdc::effects::Change;
-use crate::commands::schema::{self, Versions, way_back};
+use crate::commands::schema::{self, Versions, downgrade};
 use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, col, table, wrap};
 use crate::session::Session;
@@ -111,11 +111,11 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         let (from, to) = (planned.from_version, planned.to_version);
         accepts = args.yes && to < from;
         if !planned.marks_only {
-            scripts = way_back::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
+            scripts = downgrade::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
         }
         if !scripts.is_empty() && !args.trial.dry_run {
             let heading = format!("{slug} goes back from {} to {}", versions.label(from), versions.label(to));
-            way_back::list(session, &versions, &heading, &scripts);
+            downgrade::list(session, &versions, &heading, &scripts);
         }
     }
     let response = send(session, request, accepts, &not_migrated).await?;
@@ -211,7 +211,7 @@ struct PlannedFile {
 }
 
 impl Plan {
-    fn new(channel: &v1::SchemaChannel, from: u32, to: u32, scripts: &[way_back::DownScript]) -> Plan {
+    fn new(channel: &v1::SchemaChannel, from: u32, to: u32, scripts: &[downgrade::DownScript]) -> Plan {
         let is_down = to < from;
         let between = (1..)
             .zip(&channel.versions)

@@ -61,7 +61,7 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
             )))
         }
         Ok(()) if schema.version < schema.wanted_version => {
-            session.say(&format!("{tenant} lacks migrations of {channel}; {migrate} applies them"));
+            session.print_note(&format!("{tenant} lacks migrations of {channel}; {migrate} applies them"));
             Ok(())
         }
         result => result,

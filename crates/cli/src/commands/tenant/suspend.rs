@@ -51,13 +51,13 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     let suspended = answer.map_err(stays)?.into_inner().tenant;
     let group = suspended.as_ref().and_then(|tenant| tenant.placement.as_ref());
     if let Some(why) = pending_because(group.map_or("", |placement| &placement.group), session).await {
-        session.complain(&format!(
+        session.print_warning(&format!(
             "warning: the tenant no longer resolves, but PostgreSQL accepts its logins until the agent \
              can block them: {why}"
         ));
     }
     for warning in old_logins.iter().flatten().filter_map(OldLogin::cannot_be_refused) {
-        session.complain(&format!("warning: {warning}"));
+        session.print_warning(&format!("warning: {warning}"));
     }
     super::print(suspended, would, args.trial, session)
 }

@@ -5,7 +5,9 @@ use reeve_convert::history as convert;
 use reeve_domain::monitoring::history::{self, Metric, Window};
 use serde::Serialize;
 
-use crate::output::{Page, Show, ago_ms, col, lines, plain, rough, table, time, to_the_second, wrap};
+use crate::output::{
+    Page, Show, ago_ms, col, lines, plain, rounded_duration, table, time, to_the_second, wrap,
+};
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const GAP: char = '·';
@@ -131,8 +133,8 @@ impl Show for LoadHistory {
     fn page(&self) -> Page {
         let mut notes = vec![format!(
             "The bars cover {}. Each bar is the peak of {}, and {GAP} means no samples. Times are in UTC.",
-            rough(self.window.length_ms()),
-            rough(intervals_per_bar(&self.window) * self.window.interval_ms),
+            rounded_duration(self.window.length_ms()),
+            rounded_duration(intervals_per_bar(&self.window) * self.window.interval_ms),
         )];
         let unchecked = self.members_not_checked.iter();
         notes.extend(unchecked.map(|one| format!("not checked: the load on {}; {}", one.member, one.reason)));

@@ -70,7 +70,7 @@ pub async fn run(args: Url, session: &Session) -> Result<(), Failure> {
     // Prisma's connector reads only the first certificate of `sslcert`. Its OpenSSL reads all of `SSL_CERT_FILE`.
     let has_several_cas = |pem: String| pem.matches("-----BEGIN CERTIFICATE-----").count() > 1;
     if is_for_prisma && std::fs::read_to_string(&login.ca_file).is_ok_and(has_several_cas) {
-        session.say(&format!(
+        session.print_note(&format!(
             "note: the CA file has several certificates, and Prisma's connector reads only the first; run Prisma with \
              SSL_CERT_FILE={}",
             login.ca_file.display()

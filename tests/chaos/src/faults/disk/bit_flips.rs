@@ -31,7 +31,7 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
         return Ok(false);
     }
     // Wait until all nodes are voters, so that the cluster survives the loss of any one node.
-    world.fleet.wait_whole().await?;
+    world.fleet.wait_all_ready().await?;
     let others = world.others(FIRST_NODE);
     let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
     // Seed a separate random generator for choosing the file and the bit. This takes exactly one value from the
@@ -44,7 +44,7 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
 
     let before = std::fs::read_to_string(node.log())?.len();
     node.start()?;
-    let whole = world.fleet.wait_whole().await;
+    let whole = world.fleet.wait_all_ready().await;
     if node.is_running() {
         whole.with_context(|| format!("node {id}, after a bit of {name} flipped"))?;
         println!("node {id} still runs after a bit of {name} flipped");
@@ -121,7 +121,7 @@ async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     fleet.node(next)?.start()?;
     fleet.forget_node(damaged).await?;
     world.disks.remove(&damaged);
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     Ok(next)
 }
 

@@ -15,5 +15,5 @@ pub async fn inject(fleet: &Fleet) -> Result<u64> {
 /// Heals all links, and waits until every node is a voter.
 pub async fn mend(fleet: &Fleet) -> Result<()> {
     fleet.hops().heal();
-    fleet.wait_whole().await
+    fleet.wait_all_ready().await
 }

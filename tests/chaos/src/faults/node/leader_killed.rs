@@ -15,5 +15,5 @@ pub async fn inject(fleet: &Fleet) -> Result<(u64, u64)> {
 /// Restarts the killed node, and waits until every node is a voter.
 pub async fn mend(fleet: &Fleet, dead: u64) -> Result<()> {
     fleet.node(dead)?.start()?;
-    fleet.wait_whole().await
+    fleet.wait_all_ready().await
 }

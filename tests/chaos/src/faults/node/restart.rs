@@ -7,7 +7,7 @@ pub async fn rolling(fleet: &Fleet) -> Result<()> {
     for node in fleet.nodes() {
         node.stop().await?;
         node.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
     }
     Ok(())
 }

@@ -17,10 +17,10 @@ pub async fn play() -> Result<()> {
         for node in world.fleet.nodes() {
             node.start()?;
         }
-        world.fleet.wait_whole().await?;
+        world.fleet.wait_all_ready().await?;
         for _ in 0..2 {
             crate::faults::inject(world, Fault::Kill(KillTarget::All), Default::default()).await?;
-            world.fleet.wait_whole().await?;
+            world.fleet.wait_all_ready().await?;
         }
         Ok(())
     })

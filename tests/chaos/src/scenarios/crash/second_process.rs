@@ -27,7 +27,7 @@ pub async fn play() -> Result<()> {
     std::fs::rename(&aside, data)?;
     for (fleet, node) in [(&one, mine), (&other, foreign)] {
         node.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
         write(fleet, "after").await?;
     }
     one.shutdown().await?;

@@ -26,7 +26,7 @@ pub async fn play() -> Result<()> {
             let added = world.fleet.add_node().await?.id();
             let role = kill_leader_during(world, "Promote", added).await?;
             promotions += u32::from(role == Some(Role::Learner));
-            world.fleet.wait_whole().await?;
+            world.fleet.wait_all_ready().await?;
             registers.meet(&world.fleet);
 
             let gone = world.id(NodeRole::Follower).await?;
@@ -34,7 +34,7 @@ pub async fn play() -> Result<()> {
             let role = kill_leader_during(world, "RemoveVoter", gone).await?;
             removals += u32::from(role.is_some());
             world.fleet.forget_node(gone).await?;
-            world.fleet.wait_whole().await?;
+            world.fleet.wait_all_ready().await?;
             registers.meet(&world.fleet);
             if promotions > 0 && removals > 0 {
                 break;

@@ -19,10 +19,10 @@ pub async fn play() -> Result<()> {
         callers.progress().await?;
         let added = fleet.add_node().await?.id();
         ensure!(added == gone + 3, "the new node has the unexpected id {added}");
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
         callers.progress().await?;
         fleet.remove_node(gone).await?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
     }
     callers.progress().await?;
     let done = callers.end().await?;

@@ -36,7 +36,7 @@ pub async fn play() -> Result<()> {
         ensure!(loss.lost() > 0, "no packet of node {gone} was dropped");
         drop(loss);
         fleet.node(gone)?.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
     }
     callers.progress().await?;
     let done = callers.end().await?;

@@ -24,7 +24,7 @@ pub async fn play() -> Result<()> {
             let id = world.id(who).await?;
             world.fleet.hops().strand_around(&format!("n{id}"));
             let was_restarted = file_descriptors::inject(world, who, LONG).await?;
-            world.fleet.wait_whole().await?;
+            world.fleet.wait_all_ready().await?;
             let exited = pids.iter().zip(self::pids(world)).filter(|(old, new)| *old != new);
             ensure!(exited.count() == usize::from(was_restarted), "another node exited");
             if was_restarted {

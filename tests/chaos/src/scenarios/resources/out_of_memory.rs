@@ -34,7 +34,7 @@ pub async fn play() -> Result<()> {
             ensure!(group.ended()? > 0, "the node was not killed by the OOM killer");
             drop(group);
             node.start()?;
-            world.fleet.wait_whole().await.context("after the memory limit was removed")?;
+            world.fleet.wait_all_ready().await.context("after the memory limit was removed")?;
         }
         Ok(())
     })

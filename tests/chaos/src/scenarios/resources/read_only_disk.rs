@@ -29,7 +29,7 @@ pub async fn play() -> Result<()> {
         node.stop().await?;
         disks.push(LoopDisk::below(node)?);
         node.start()?;
-        world.fleet.wait_whole().await?;
+        world.fleet.wait_all_ready().await?;
         lead(&world.fleet, id).await?;
 
         let before = std::fs::metadata(node.log())?.len() as usize;
@@ -48,7 +48,7 @@ pub async fn play() -> Result<()> {
         world.fleet.leader().await?;
         disks[0].mend()?;
         node.start()?;
-        world.fleet.wait_whole().await
+        world.fleet.wait_all_ready().await
     })
     .await?;
     played.verify()?;

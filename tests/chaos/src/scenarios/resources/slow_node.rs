@@ -26,7 +26,7 @@ pub async fn play() -> Result<()> {
                 let resident = resident_bytes(node)?;
                 ensure!(resident < RESIDENT_MAX, "node {} uses {resident} bytes of memory", node.id());
             }
-            world.fleet.wait_whole().await?;
+            world.fleet.wait_all_ready().await?;
         }
         Ok(())
     })

@@ -82,7 +82,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
     }
     in_time.context("the writes did not finish in time")??;
     ensure!(resident < RESIDENT_MAX, "node {} uses {resident} bytes of memory", leader.id());
-    ensure!(counts.rude.load(Relaxed) == 0, "some refusals had no retry delay");
+    ensure!(counts.without_delay.load(Relaxed) == 0, "some refusals had no retry delay");
     ensure!(counts.answered.load(Relaxed) > 0, "the flooder itself was never served");
     ensure!(counts.half_open.load(Relaxed) > 0, "no half-open connection was closed");
     for node in fleet.nodes() {
@@ -124,10 +124,10 @@ async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Resu
     for flood in floods {
         let counts = flood.end().await;
         println!("{counts:?}");
-        ensure!(counts.rude.load(Relaxed) == 0, "some refusals had no retry delay");
+        ensure!(counts.without_delay.load(Relaxed) == 0, "some refusals had no retry delay");
     }
     fleet.node(dead)?.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     nodes_agree::hold(&fleet).await?;
     fleet.shutdown().await
 }

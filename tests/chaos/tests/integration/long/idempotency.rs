@@ -66,7 +66,7 @@ async fn play(world: &mut ChaosFleet) -> Result<()> {
         for fault in FAULTS {
             inject(world, fault, HURT).await?;
         }
-        world.fleet.wait_whole().await
+        world.fleet.wait_all_ready().await
     };
     let (made, hurt): (Result<()>, Result<()>) = tokio::join!(making, hurting);
     made.and(hurt)?;

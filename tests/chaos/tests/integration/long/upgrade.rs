@@ -138,7 +138,7 @@ async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     }
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     fleet.nodes().iter().try_for_each(|node| node.start())?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     same_everywhere(&fleet).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
@@ -260,7 +260,7 @@ async fn node_stops_at_an_unknown_command_and_continues_once_upgraded() -> Resul
 
     old.set_env(RELEASE, &NEW.to_string());
     old.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     raised(&fleet).await?;
     create_region(&old.api(), "next-in-time").await?;
     same_everywhere(&fleet).await?;

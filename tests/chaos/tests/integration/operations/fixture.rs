@@ -196,13 +196,13 @@ impl PausableFleet {
                 leader.start()?;
             }
         }
-        self.fleet.wait_whole().await
+        self.fleet.wait_all_ready().await
     }
 
     pub async fn ended(&self, id: &str) -> Result<Operation> {
         let ended = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
         // Let the victim recover before the next case kills a process.
-        self.fleet.wait_whole().await?;
+        self.fleet.wait_all_ready().await?;
         Ok(ended)
     }
 

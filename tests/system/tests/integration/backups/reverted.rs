@@ -24,7 +24,7 @@ async fn a_reverted_host_refuses_tenant_connections_until_an_operator_resumes_th
     // The host has crashed but has not been reverted yet, so the server must still accept the tenant's connections.
     app.admit("hue", 1).await?;
     // PostgreSQL takes connections before the agent's first heartbeat.
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     app.onboard("vn", &["vinh"]).await?;
     app.expect("secret rotate hue --leaked", 0, &[])?;
     let (time, archived) = moment(&app).await?;

@@ -232,7 +232,7 @@ async fn no_secret_appears_outside_its_own_file() -> Result<()> {
     run("isolation scan cho-ray")?;
     fleet.agent("vn-1")?.kill9()?;
     fleet.agent("vn-1")?.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     run("tenant delete hue --confirm hue --no-backup")?;
     let (snapshot, export, bundle) =
         (home.path().join("a.snapshot"), home.path().join("audit.jsonl"), home.path().join("bundle.tar.gz"));

@@ -147,13 +147,12 @@ async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
         ..Default::default()
     };
     match &location {
-        Location::Folder(path) if !path.is_dir() && (args.no_check || args.trial.dry_run) => {
-            session.say(&format!(
+        Location::Folder(path) if !path.is_dir() && (args.no_check || args.trial.dry_run) => session
+            .print_note(&format!(
                 "note: {} is not a folder on this machine; it must be one on every database host of {}",
                 path.display(),
                 request.region
-            ))
-        }
+            )),
         Location::Folder(_) => {}
         Location::Bucket { .. } => {
             let (options, keys) =
@@ -164,7 +163,8 @@ async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
     if location.service() == Some(&Service::S3) && !args.no_sse {
         let listed = list(session).await.map_err(|failure| failure.doing(NOT_ADDED))?;
         if let Some(flag) = keep_encryption(&mut request, &listed.stores) {
-            session.say(&format!("note: the store keeps its option {flag}; add --no-sse to remove it"));
+            session
+                .print_note(&format!("note: the store keeps its option {flag}; add --no-sse to remove it"));
         }
     }
     // Let the registry validate the request first, because the tests below write to the store.
@@ -185,7 +185,7 @@ async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
         note_missing_copy(session, &added).await;
         if had_registry_backups {
             let url = &added.url;
-            session.say(&format!(
+            session.print_note(&format!(
                 "note: the registry's earlier backups stay in {url}/registry until you delete them"
             ));
         }
@@ -247,7 +247,9 @@ async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let originals: Vec<_> = in_region.filter_map(|store| Some(&store.copy.as_ref()?.of)).collect();
     if added.current && !originals.is_empty() && !originals.contains(&&added.name) {
         let name = &added.name;
-        session.say(&format!("note: new backups are not copied until you add a store with --copy-of {name}"));
+        session.print_note(&format!(
+            "note: new backups are not copied until you add a store with --copy-of {name}"
+        ));
     }
 }
 
@@ -284,9 +286,11 @@ async fn remove(args: Remove, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().remove_store(session.ask(request)).await;
     response.map_err(refused(format!("store {store} was not removed")))?;
     match args.trial.dry_run {
-        true => {
-            dry_run::tell(session, format!("store {store} would be removed"), json!({ "removed": store }))
-        }
+        true => dry_run::print_result(
+            session,
+            format!("store {store} would be removed"),
+            json!({ "removed": store }),
+        ),
         false => session.print(&views::RemovedStore { removed: store }),
     }
 }

@@ -61,10 +61,10 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         return Err(refused);
     }
     let (revision, file_shown) = (output.text("revision"), file.display());
-    session.say(&format!("revision {revision} is saved in {file_shown}; keep it"));
+    session.print_note(&format!("revision {revision} is saved in {file_shown}; keep it"));
     let held = output.number("rolled_back_from");
     if held > 0 {
-        session.complain(&format!(
+        session.print_warning(&format!(
             "{} was rolled back: its node once held the log up to entry {held}, and the missing entries are lost; \
              {OTHERS}",
             args.data_dir.display()
@@ -83,7 +83,7 @@ fn agree(
 ) -> Result<(), Failure> {
     let data_dir = args.data_dir.display();
     let (what, warning) = lost(output.number("revision"), missing);
-    session.complain(&format!("{data_dir} {what}; {OTHERS}"));
+    session.print_warning(&format!("{data_dir} {what}; {OTHERS}"));
     let expected = format!("{}/{}", output.text("cluster"), output.text("node"));
     let stake = Confirmation {
         expected: &expected,

@@ -135,13 +135,13 @@ pub(super) fn from(
     if !new_cluster.no_context {
         let name = result.text("cluster");
         context_file::write(&name, &[new_cluster.api], &ca, &cert, &key)?;
-        session.say(&format!("{name} is the current context"));
+        session.print_note(&format!("{name} is the current context"));
     }
-    session.say(
+    session.print_note(
         "if the key provider or the recovery key changed after the snapshot, the restore may have undone that change; \
          once the node runs, test the key in your safe with `reeve key check FILE`",
     );
-    session.say(&format!("start it with: reeve-registry --config {}", shell_word(&config)));
+    session.print_note(&format!("start it with: reeve-registry --config {}", shell_word(&config)));
     session.print(&RestoreResult { result, config, admin_cert: cert })
 }
 

@@ -74,7 +74,7 @@ pub async fn run(args: Save, session: &Session) -> Result<(), Failure> {
     let saved = loop {
         match receive(&part, &args.file, session).await {
             Err(failure) if failure.exit == Exit::Unavailable && attempt < ATTEMPTS_MAX => {
-                session.say(&format!("{}; trying again", failure.what));
+                session.print_note(&format!("{}; trying again", failure.what));
                 attempt += 1;
                 tokio::time::sleep(failure.pause.unwrap_or(PAUSE)).await;
             }

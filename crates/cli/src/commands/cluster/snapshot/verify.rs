@@ -36,8 +36,10 @@ pub fn run(args: Verify, session: &Session) -> Result<(), Failure> {
         name => format!("{name} of {shown}"),
     };
     match args.root_key {
-        Some(_) => session.say(&format!("{shown} is intact, and its contents are valid")),
-        None => session.say(&format!("{shown} has valid checksums; add --root-key to verify its contents")),
+        Some(_) => session.print_note(&format!("{shown} is intact, and its contents are valid")),
+        None => {
+            session.print_note(&format!("{shown} has valid checksums; add --root-key to verify its contents"))
+        }
     }
     session.print(&output)
 }

@@ -86,7 +86,7 @@ pub(super) async fn run(config: Config, session: &Session) -> Result<(), Failure
         Verb::Unset { group, names, options } => {
             let before = wait::fetch(session, &group).await?;
             for name in names.iter().filter(|name| !before.settings.contains_key(*name)) {
-                session.say(&format!("{name} is not set in group {group}"));
+                session.print_note(&format!("{name} is not set in group {group}"));
             }
             update(&group, Vec::new(), names, options, session).await
         }
@@ -131,13 +131,13 @@ async fn report_own_values(group: &str, names: &[String], session: &Session) {
     }
     let request = v1::ListTenantsRequest { group: group.to_owned(), ..Default::default() };
     let Ok(listed) = ls::fetch(session, request, usize::MAX).await else {
-        return session.say("not checked: which tenants keep a value of their own");
+        return session.print_note("not checked: which tenants keep a value of their own");
     };
     for name in names {
         let own = listed.tenants.iter().filter(|tenant| tenant.database_settings.contains_key(name));
         let slugs: Vec<&str> = own.map(|tenant| tenant.slug.as_str()).collect();
         if !slugs.is_empty() {
-            session.say(&format!(
+            session.print_note(&format!(
                 "these tenants keep their own {name}: {}; `reeve tenant set TENANT --database-setting {name}=` \
                  removes it",
                 some_names(slugs)

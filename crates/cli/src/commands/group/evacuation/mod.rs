@@ -137,7 +137,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
             };
             if reported.insert(tenant.tenant_id.clone(), line.clone()).as_ref() != Some(&line) {
                 running.meter.hide();
-                session.say(&format!("{}: {line}", tenant.slug));
+                session.print_note(&format!("{}: {line}", tenant.slug));
             }
         }
         running.show(session, &evacuation).await;
@@ -159,7 +159,7 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
         match get(session, &evacuation.group).await {
             Ok(newer) => (evacuation, is_answered) = (newer, true),
             Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
-            Err(_) if std::mem::take(&mut is_answered) => session.say("no node answers; still trying"),
+            Err(_) if std::mem::take(&mut is_answered) => session.print_note("no node answers; still trying"),
             Err(_) => {}
         }
     }
@@ -195,7 +195,7 @@ impl RunningMoves {
             };
             if let Some(news) = news.filter(|news| self.reported.get(slug) != Some(news)) {
                 self.meter.hide();
-                session.say(&format!("{slug}: {news}"));
+                session.print_note(&format!("{slug}: {news}"));
                 self.reported.insert(slug.clone(), news);
             }
             all.extend(status.progress.iter().map(|progress| format!("{slug}: {}", progress_line(progress))));

@@ -15,7 +15,7 @@ use crate::commands::cdc::effects::Change;
 use crate::commands::group::evacuation;
 use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
 use crate::failure::{Exit, Failure, refused};
-use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
+use crate::output::{Page, Show, col, lines, rounded_duration, table, time, to_the_second, wide, wrap};
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
@@ -136,10 +136,10 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let response = response.map_err(refused(not_recovered))?.into_inner();
     let mut recovery = response.evacuation.unwrap_or_default();
     if let Some(time) = &args.time {
-        session.say(&time.explain_for_archive());
+        session.print_note(&time.explain_for_archive());
     }
     if !recovery.per_tenant_reason.is_empty() {
-        session.say(&format!(
+        session.print_note(&format!(
             "loading one tenant at a time, and not the whole server: {}",
             recovery.per_tenant_reason
         ));
@@ -162,7 +162,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let streams = Change::of_evacuation(&recovery).clauses(session, args.trial).await;
     args.trial.print(session, format!("this would restore {plan}{streams}"), report)?;
     if let Some(warning) = unknown::warning(&recovery).filter(|_| !args.trial.dry_run) {
-        session.say(&format!("warning: {warning}"));
+        session.print_note(&format!("warning: {warning}"));
     }
     evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
         failure.fix(
@@ -231,7 +231,7 @@ impl Show for Report {
                 if outcome.recovered { "yes" } else { "no" }.to_owned(),
                 outcome.method.clone(),
                 to_the_second(&outcome.data_time),
-                outcome.lost_ms_at_most.map(rough).unwrap_or_default(),
+                outcome.lost_ms_at_most.map(rounded_duration).unwrap_or_default(),
                 outcome.error.clone(),
                 outcome.operation.clone(),
             ]

@@ -72,7 +72,7 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
         }
     } else if !args.wait.no_wait {
         for check in upgrade.checks.iter().filter(|check| check.warning) {
-            session.say(&format!("warning: {}: {}", check.name, check.detail));
+            session.print_note(&format!("warning: {}: {}", check.name, check.detail));
         }
         upgrade = evacuation::follow(session, upgrade).await?;
     }

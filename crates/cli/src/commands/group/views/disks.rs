@@ -3,7 +3,7 @@
 use reeve_client::v1;
 use serde::Serialize;
 
-use crate::output::{Page, Show, ago_ms, bytes, col, plain, rough, table};
+use crate::output::{Page, Show, ago_ms, bytes, col, plain, rounded_duration, table};
 
 /// A group's output, with the usage of its disks if the registry has that data.
 #[derive(Debug, Serialize)]
@@ -65,7 +65,7 @@ impl<T: Show + Serialize> Show for WithDisks<T> {
                 disk.state.replace('_', " "),
                 disk.free_bytes.map(bytes).unwrap_or_default(),
                 disk.size_bytes.map(bytes).unwrap_or_default(),
-                disk.full_in_s.map(|seconds| rough(seconds * 1_000)).unwrap_or_default(),
+                disk.full_in_s.map(|seconds| rounded_duration(seconds * 1_000)).unwrap_or_default(),
             ]
         };
         let head = ["MEMBER", "DISK", "STATE", "FREE", "SIZE", "FULL IN"].map(col);

@@ -141,7 +141,7 @@ impl Group {
                 true => "no services".to_owned(),
                 false => self.offline_services.join(", "),
             };
-            ("offline", format!("up to {}, with {services}", crate::output::rough(limit_ms)))
+            ("offline", format!("up to {}, with {services}", crate::output::rounded_duration(limit_ms)))
         }));
         summary
     }

@@ -92,7 +92,7 @@ pub(super) async fn run(
     let (stdout, stderr) = (group.0.stdout.take(), group.0.stderr.take());
     let show = |line: &str| {
         let line = line.replace(login.password, "********");
-        session.say(&format!("{} | {}", slug.unwrap_or("template"), line.trim_end()));
+        session.print_note(&format!("{} | {}", slug.unwrap_or("template"), line.trim_end()));
     };
     let output = futures::future::join(each_line(stdout, &show), each_line(stderr, &show));
     let mut output = std::pin::pin!(output);

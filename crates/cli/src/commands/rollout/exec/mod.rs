@@ -104,7 +104,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
         let request = v1::ExecRolloutRequest { template, validate_only: false, ..request.clone() };
         let rollout = submit(session, request).await?;
         if rollout.state() == v1::rollout::State::Running {
-            session.say(&format!("{0}  (reeve rollout status {0})", rollout.id));
+            session.print_note(&format!("{0}  (reeve rollout status {0})", rollout.id));
         }
         let id = started.insert(rollout.id.clone()).clone();
         tokio::select! {
@@ -148,7 +148,8 @@ async fn add_template(
     }
     let dump = build_template(session, runner, request, extensions.clone()).await?;
     if !session.accepts(consequence::Kind::SharedValues) {
-        session.say("comparing with a second build, to find random values that new tenants would share");
+        session
+            .print_note("comparing with a second build, to find random values that new tenants would share");
         let again = build_template(session, runner, request, extensions).await?;
         let checked =
             session.check_consequences(generated::consequence(&dump.up, &again.up).as_slice(), false);
@@ -178,7 +179,7 @@ async fn build_template(
     let response = session.api()?.migrations().build_template(session.ask(build)).await;
     let response = response.map_err(|status| schema::refused(status, NOT_STARTED))?;
     let id = response.into_inner().operation.unwrap_or_default().id;
-    session.say(&format!("{id}  building the template of {channel} at {version}"));
+    session.print_note(&format!("{id}  building the template of {channel} at {version}"));
     let (ended, dump) = runner.serve_operation(&id, None).await?;
     let not_added = |exit, why: String| {
         let what = format!("the template failed, so {version} was not added and no tenant was changed");

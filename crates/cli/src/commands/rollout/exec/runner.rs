@@ -101,7 +101,7 @@ impl<'a> Runner<'a> {
                     dump = self.attempt(Tunnel::new(connection), &operation.tenant_id, slug).await?;
                 }
                 // Keep trying. If no connection succeeds for a minute, the agent gives up and the rollout pauses.
-                Err(failure) => self.session.complain(&format!("warning: {id}: {failure}")),
+                Err(failure) => self.session.print_warning(&format!("warning: {id}: {failure}")),
             }
             not_before = Instant::now() + RECONNECT_AFTER;
         }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{Activity, members};
 use crate::args::dry_run;
 use crate::failure::{Exit, Failure};
-use crate::output::{Page, Show, col, printable, rough, spare, table};
+use crate::output::{Page, Show, col, printable, rounded_duration, spare, table};
 use crate::session::Session;
 
 /// The sessions of one application, on all members together.
@@ -43,7 +43,7 @@ pub(super) fn page(applications: &[Application]) -> Page {
             one.active_count.to_string(),
             one.idle_in_transaction_count.to_string(),
             one.waiting_count.to_string(),
-            one.oldest_transaction_ms.map(rough).unwrap_or_default(),
+            one.oldest_transaction_ms.map(rounded_duration).unwrap_or_default(),
         ]
     };
     let head = [
@@ -93,7 +93,7 @@ pub(super) async fn end(args: &Activity, application: &str, session: &Session) -
         }
         ended.ended_count = sessions::cancellable_count(&members, application);
         ended.not_checked = members.iter().filter_map(why_not_counted).collect();
-        dry_run::tell(session, ended.sentence("would end"), &ended)?;
+        dry_run::print_result(session, ended.sentence("would end"), &ended)?;
     } else {
         let request = v1::CancelSessionRequest {
             tenant: args.tenant.clone(),

@@ -5,7 +5,9 @@ use serde::Serialize;
 
 use super::applications::{self, Application};
 use super::slow_statements::SlowLog;
-use crate::output::{self, Page, Show, bytes, col, cut, printable, rough, spare, table, to_the_second, wide};
+use crate::output::{
+    self, Page, Show, bytes, col, cut, printable, rounded_duration, spare, table, to_the_second, wide,
+};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Activity {
@@ -150,8 +152,8 @@ impl Show for Activity {
                 one.pid.to_string(),
                 one.member.clone(),
                 one.state.clone(),
-                rough(one.state_ms),
-                one.transaction_ms.map(rough).unwrap_or_default(),
+                rounded_duration(one.state_ms),
+                one.transaction_ms.map(rounded_duration).unwrap_or_default(),
                 blockers.join(","),
                 one.wait_event.clone(),
                 printable(&one.role),

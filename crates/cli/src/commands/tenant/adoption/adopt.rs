@@ -104,7 +104,7 @@ async fn question(args: &Adopt, session: &Session) -> Result<v1::GetAdoptionPlan
         Err(failure)
             if failure.exit == Exit::Usage && args.trial.dry_run && args.schema_version.is_none() =>
         {
-            session.say(&format!("note: {} ({}), so drift is not checked", failure.what, failure.why));
+            session.print_note(&format!("note: {} ({}), so drift is not checked", failure.what, failure.why));
             String::new()
         }
         other => other?,

@@ -60,7 +60,7 @@ pub(super) async fn run(
             let row = result?;
             if !dry_run && !session.is_watched() {
                 let not = if row.result == Outcome::Done { "" } else { "not " };
-                session.say(&format!("{progress} {} {not}{}", row.name(), words.done));
+                session.print_note(&format!("{progress} {} {not}{}", row.name(), words.done));
             }
         }
         // Rows start in order, so the first one that is still running has waited the longest.

@@ -52,7 +52,7 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
             bar.inc(1);
             bar.set_message(format!("{} {label}", step.entry.slug));
             if !session.is_watched() {
-                session.say(&format!("{progress} {}", bar.message()));
+                session.print_note(&format!("{progress} {}", bar.message()));
             }
             Ok(())
         });

@@ -79,7 +79,7 @@ pub async fn run(mut args: Apply, session: &Session) -> Result<(), Failure> {
     let mut problems = Problems::default();
     let entries = entry::all(&file, &mut problems).map_err(unreadable)?;
     for skipped in problems.skipped() {
-        session.complain(&format!("warning: {name}: {skipped}"));
+        session.print_warning(&format!("warning: {name}: {skipped}"));
     }
     let planned = plan::make(session, &args, entries, &mut problems).await;
     // The file's own mistakes are worth reporting even when the registry cannot be reached.

@@ -194,7 +194,7 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         return wait::answer(session, operation, &args.wait, ExpectedOutcome::Done).await;
     }
     let id = wait::started(operation)?.id;
-    session.say(&format!("{id}  (reeve op watch {id})"));
+    session.print_note(&format!("{id}  (reeve op watch {id})"));
     let ended = wait::until_ended(session, &id).await?;
     print(session, ended.tenant_id.clone()).await?;
     wait::verdict(&ended, ExpectedOutcome::Done).map_err(|failure| {
@@ -245,11 +245,11 @@ async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Fa
         match erased
             .map_err(|failure| failure.doing(format!("copy {} and the tenant were not erased", copy.slug)))
         {
-            Ok(()) => session.say(&format!("copy {} was erased", copy.slug)),
+            Ok(()) => session.print_note(&format!("copy {} was erased", copy.slug)),
             // Continue, so that one run requests all approvals.
             Err(failure) if failure.reason == Some(ErrorReason::ApprovalRequired) => {
                 if let Some(earlier) = waiting.replace(failure) {
-                    session.complain(&format!("{}: {}", earlier.what, earlier.why));
+                    session.print_warning(&format!("{}: {}", earlier.what, earlier.why));
                 }
             }
             Err(failure) => return Err(failure),
@@ -261,7 +261,7 @@ async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Fa
 async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure> {
     if !copy.deleted {
         finish(session, delete_copy(session, copy, false).await?).await?;
-        session.say(&format!(
+        session.print_note(&format!(
             "copy {} was deleted; until it is erased, `reeve tenant undelete` brings it back",
             copy.slug
         ));

@@ -53,7 +53,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let is_lost = crate::commands::group::evacuation::recover::is_lost(session, group).await;
     let give_up = is_lost && args.no_backup;
     if is_lost && !give_up {
-        session.say(&format!(
+        session.print_note(&format!(
             "group {group} is fenced and none of its agents reports, so the deletion will wait; \
              if the group is lost, add --no-backup"
         ));
@@ -108,7 +108,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let answer = session.api()?.tenants().delete_tenant(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     if !is_prompted && !args.trial.dry_run {
-        session.say(&stake.warning);
+        session.print_note(&stake.warning);
     }
     let streams = Change::Delete(&tenant.id).clauses(session, args.trial).await;
     let would = format!("{slug} would be deleted, {how}{also}{streams}");

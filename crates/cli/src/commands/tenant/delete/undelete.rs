@@ -49,7 +49,7 @@ pub async fn run(args: Undelete, session: &Session) -> Result<(), Failure> {
     })?;
     let response = response.into_inner();
     for warning in &response.warnings {
-        session.complain(&format!("warning: {warning}"));
+        session.print_warning(&format!("warning: {warning}"));
     }
     let would = format!("{tenant} would be undeleted");
     finish(session, would, response.operation, args.trial, &args.wait).await

@@ -37,7 +37,7 @@ impl FinishArgs {
         };
         let taken = taken.map_err(|failure| failed("not backed up", "backup create", failure));
         if let (Err(_), Err(failure)) = (&migrated, &taken) {
-            session.complain(&format!("error: {failure}"));
+            session.print_warning(&format!("error: {failure}"));
         }
         let not_migrated = |failure: Failure| {
             let failure = failed("not migrated", "tenant migrate", failure);

@@ -105,11 +105,11 @@ pub(super) async fn run(import: &Import, session: &Session) -> Result<(), Failur
     result.differences = signals.or(check.compare()).await.map_err(stays)?;
     if import.create.trial.dry_run {
         let would = format!("{slug} would be suspended, and the database {} reopened", result.database);
-        return dry_run::tell(session, would, result);
+        return dry_run::print_result(session, would, result);
     }
 
     session.phase("switching");
-    session.complain(&format!("suspending {slug}. If this command is killed now, run it again"));
+    session.print_warning(&format!("suspending {slug}. If this command is killed now, run it again"));
     let checked: Result<Vec<String>, Failure> = async {
         if is_active {
             suspend(&tenant.id, session).await?;
@@ -193,7 +193,7 @@ struct Check<'a> {
 impl Check<'_> {
     /// Returns the accepted differences, and fails for any other.
     async fn compare(&mut self) -> Result<Vec<String>, Failure> {
-        self.session.say(&format!("comparing {} with its source", self.tenant.slug));
+        self.session.print_note(&format!("comparing {} with its source", self.tenant.slug));
         let contents = self.export().await?;
         if let Some((_, accepted)) = self.last.as_ref().filter(|(last, _)| *last == contents) {
             return Ok(accepted.clone());

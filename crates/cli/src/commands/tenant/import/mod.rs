@@ -150,7 +150,7 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
     };
     let slug = &import.create.slug;
     if import.rehearse {
-        session.say(&format!("{slug} is a copy, and expires in {REHEARSAL_DAYS} days"));
+        session.print_note(&format!("{slug} is a copy, and expires in {REHEARSAL_DAYS} days"));
     }
     let paused_ms = operation.move_status.as_ref().and_then(|status| status.paused_ms);
     // Print last, so that a failure to print does not skip the migrations or the backup.
@@ -176,7 +176,7 @@ impl Import {
         let versions = Versions(self.channel(session).await);
         let found = self.create.schema_version.as_deref().and_then(|text| versions.find(text).ok());
         if found.is_none_or(|found| (found.number as usize) < versions.0.versions.len()) {
-            session.complain(
+            session.print_warning(
                 "warning: if a pending migration changes rows, or renames or drops a table that has rows, \
                  --go-back can no longer check whether the application has written. To keep that check, leave \
                  out --migrate, and run `reeve tenant migrate` later",
@@ -209,7 +209,7 @@ impl Import {
                 wait::answer(session, Some(operation), &self.create.wait, ExpectedOutcome::Done).await;
             return printed.map(|()| None);
         }
-        session.say(&format!("{id}  (reeve op watch {id})"));
+        session.print_note(&format!("{id}  (reeve op watch {id})"));
         let ended = wait::until_ended(session, &id).await?;
         if let Err(failure) = wait::verdict(&ended, ExpectedOutcome::Done) {
             session.print(&FinishedOperation(ended.into()))?;
@@ -249,21 +249,21 @@ impl Import {
         let properties = Properties::of(&dump, self.create.locale.as_deref(), &self.database_setting);
         let exact = properties.profile.locale.as_ref().filter(|locale| !locale.is_plain());
         if let Some(locale) = exact.map(ToString::to_string).or_else(|| properties.locale.clone()) {
-            session.say(&format!("locale: {}", locale.escape_debug()));
+            session.print_note(&format!("locale: {}", locale.escape_debug()));
         }
         for (name, value) in &properties.settings {
-            session.say(&format!("database setting: {name} = {value}"));
+            session.print_note(&format!("database setting: {name} = {value}"));
         }
         // The value of a custom setting may be a secret.
         for setting in &properties.profile.settings {
-            session.say(&format!("database setting: {}", setting.name.escape_debug()));
+            session.print_note(&format!("database setting: {}", setting.name.escape_debug()));
         }
         for warning in &properties.warnings {
-            session.complain(&format!("warning: {warning}"));
+            session.print_warning(&format!("warning: {warning}"));
         }
         if let Some(options) = channel.options.as_ref().filter(|options| !options.roles.is_empty()) {
             for role in dump.unmapped_roles(&RoleMap::new(&options.roles)) {
-                session.complain(&format!(
+                session.print_warning(&format!(
                     "warning: grants to {} are left out; if the application is a \
                     member of that role, map the role with `reeve schema push --role`",
                     role.escape_debug()
@@ -400,10 +400,11 @@ async fn try_without_rows(
             let obstacles = lines.filter_map(|line| line.strip_prefix(WARNING)?.strip_prefix(NEEDS_FLAG));
             let found: Vec<_> = obstacles.map(|why| Kind::OtherSettings.because(why)).collect();
             session.check_consequences(&found, true)?;
-            session.say("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
+            session.print_note("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
         }
-        Err(why) => session
-            .complain(&format!("warning: the definitions and the migration history were not checked: {why}")),
+        Err(why) => session.print_warning(&format!(
+            "warning: the definitions and the migration history were not checked: {why}"
+        )),
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ pub(super) async fn wait_for_earlier(
     });
     for operation in &earlier {
         session.phase("waiting for an earlier operation");
-        session.say(&format!("waiting for the earlier operation {}", operation.id));
+        session.print_note(&format!("waiting for the earlier operation {}", operation.id));
         wait::quietly(session, &operation.id).await?;
     }
     Ok(!earlier.is_empty())
@@ -79,7 +79,7 @@ pub(super) async fn open_source(
         return Err(stays_closed(why).fix("run the command without --dry-run, which reopens it"));
     }
     source.reopen().await?;
-    session.complain(&format!("reopened the source, because {id} was undone"));
+    session.print_warning(&format!("reopened the source, because {id} was undone"));
     remove_leftovers(&import.from, session).await;
     Ok(Foreign::open(address).await?)
 }
@@ -100,7 +100,7 @@ pub(super) async fn remove_leftovers(url: &str, session: &Session) {
     match removed {
         // No import can have followed a server that is too old.
         Ok(()) | Err(FollowError::SourceTooOld { .. }) => {}
-        Err(error) => session.complain(&format!(
+        Err(error) => session.print_warning(&format!(
             "warning: the source may still have an import's publication: {error}\n  \
              fix: run `reeve tenant import --from URL --clean-up`"
         )),

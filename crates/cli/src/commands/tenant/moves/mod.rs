@@ -72,7 +72,7 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
     let operation = wait::started(response.operation)?;
     if !operation.move_status.as_ref().is_some_and(|status| status.online) {
         let plan = Plan::offline(response.obstacles, response.expected_offline_pause_ms);
-        session.say(&format!("{slug}: {}", plan.pause(stopped)));
+        session.print_note(&format!("{slug}: {}", plan.pause(stopped)));
     }
     if args.options.switching.switch_mode == SwitchMode::Manual && !args.wait.no_wait {
         return prepare(session, &operation.id).await;
@@ -82,14 +82,14 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
 
 /// Waits until the copy is ready for a manual switch.
 async fn prepare(session: &Session, id: &str) -> Result<(), Failure> {
-    session.say(&format!("{id}  (reeve op watch {id})"));
+    session.print_note(&format!("{id}  (reeve op watch {id})"));
     let operation = wait::until_ready(session, id).await?;
     session.print(&FinishedOperation(operation.clone().into()))?;
     if wait::has_ended(&operation) {
         return wait::verdict(&operation, ExpectedOutcome::Done);
     }
     let slug = &operation.tenant_slug;
-    session.say(&format!(
+    session.print_note(&format!(
         "{slug} has not moved yet. Its copy is kept current until `reeve tenant switch {slug}` or `reeve op cancel {id}`."
     ));
     Ok(())

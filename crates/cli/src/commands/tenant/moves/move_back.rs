@@ -64,7 +64,7 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
             return session.print(&loss);
         }
         for line in &loss.comparison {
-            session.say(line);
+            session.print_note(line);
         }
         warning = loss.summary();
     }
@@ -77,7 +77,7 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
     let streams = Change::RestoreOn(vec![(&slug, &loss.to)]).clauses(session, args.trial).await;
     let would = format!("{}{streams}", loss.summary());
     if !args.trial.dry_run {
-        session.say(&would);
+        session.print_note(&would);
     }
     finish(session, would, response.operation, args.trial, &args.wait).await
 }
@@ -89,7 +89,10 @@ async fn compare(session: &Session, slug: &str, request: v1::MoveTenantBackReque
     let response = response.map_err(refused(format!("{slug} cannot be moved back")))?.into_inner();
     let mut loss = Loss::of(slug, &response);
     let id = wait::started(response.operation)?.id;
-    session.say(&format!("comparing {slug} with its former database on {} (reeve op watch {id})", loss.to));
+    session.print_note(&format!(
+        "comparing {slug} with its former database on {} (reeve op watch {id})",
+        loss.to
+    ));
     let ended = wait::quietly(session, &id).await?;
     wait::verdict(&ended, ExpectedOutcome::Done)?;
     loss.comparison = ended.steps.into_iter().flat_map(|step| step.proof).collect();

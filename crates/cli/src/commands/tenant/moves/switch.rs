@@ -59,7 +59,7 @@ async fn compare(args: &Switch, request: v1::SwitchTenantRequest, session: &Sess
     if wait::has_ended(&operation) {
         return wait::verdict(&operation, ExpectedOutcome::Done);
     }
-    session.say(&format!("To switch, run `reeve tenant switch {}`.", operation.tenant_slug));
+    session.print_note(&format!("To switch, run `reeve tenant switch {}`.", operation.tenant_slug));
     Ok(())
 }
 

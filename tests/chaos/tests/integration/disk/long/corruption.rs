@@ -25,7 +25,7 @@ async fn damaged_archive_is_repaired_from_the_other_nodes() -> Result<()> {
         flip(&db, used(&db)? * part / 6, part)?;
         let before = log(victim)?.len();
         victim.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
         audit_chain_whole::hold(&fleet).await?;
         let text = log(victim)?.split_off(before);
         noticed += usize::from(text.contains(DAMAGE) && text.contains("archive/sled/"));
@@ -48,7 +48,7 @@ async fn block_corrupted_at_run_time_is_reported_and_fetched_again() -> Result<(
         Ok((text.contains(DAMAGE) && text.contains("archive/blocks, from byte")).then_some(()))
     })
     .await?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     audit_chain_whole::hold(&fleet).await?;
     let aside = files(victim.data_dir(), |name| name.starts_with("archive.aside"))?;
     ensure!(aside.is_empty(), "the whole archive was set aside because of one block");
@@ -68,7 +68,7 @@ async fn large_archives_open_in_the_background_without_losing_records() -> Resul
         std::fs::File::options().write(true).open(db)?.set_len(129 << 20)?;
         node.start()?;
     }
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     write(&fleet, "after", 30).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
@@ -121,7 +121,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     let newest = whole()?.pop().context("no snapshot")?;
     flip(&newest, 20, 4)?;
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     ensure!(newest.with_extension("damaged").exists(), "the damaged snapshot was not set aside");
     write(&fleet, "after", 3).await?;
     same_everywhere(&fleet).await?;
@@ -160,7 +160,7 @@ async fn flipped_bit_in_a_node_id_file_is_reported_with_the_file_name() -> Resul
     }
     std::fs::remove_file(&former)?;
     node.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     fleet.shutdown().await
 }
 
@@ -182,7 +182,7 @@ async fn node_rejects_a_folder_that_is_in_use_or_belongs_to_another_cluster() ->
     ensure!(!taken.status.success(), "the node ran on another cluster's folder");
     ensure!(why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"), "{why}");
     stranger.start()?;
-    other.wait_whole().await?;
+    other.wait_all_ready().await?;
     other.shutdown().await?;
     fleet.shutdown().await
 }

@@ -109,7 +109,7 @@ async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
     ensure!(flushes.len() == 1 && !flushes[0].is_ok, "the flush was retried: {flushes:?}");
 
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     nodes_agree::hold(&fleet).await?;
     fleet.shutdown().await
 }
@@ -192,7 +192,7 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
     if !victim.is_running() {
         victim.start()?;
     }
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     audit_chain_whole::hold(&fleet).await?;
     fleet.shutdown().await?;
     Ok(failed)
@@ -210,7 +210,7 @@ async fn node_with_a_lost_or_rolled_back_folder_refuses_to_start() -> Result<()>
     let older = tempfile::tempdir()?;
     copy(&data.join("wal"), &older.path().join("wal"))?;
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     for n in 0..5 {
         write(&fleet, &format!("later-{n}")).await?;
     }
@@ -224,7 +224,7 @@ async fn node_with_a_lost_or_rolled_back_folder_refuses_to_start() -> Result<()>
     // Once its current log is put back, the node starts again.
     put_back(&newer.path().join("wal"), &data.join("wal"))?;
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
 
     // Delete everything in the data folder except the node id.
     victim.kill9()?;
@@ -270,7 +270,7 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     victim.stop().await?;
     copy(victim.data_dir(), older.path())?;
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     make_region(up, "known-to-all").await?;
     nodes_agree::hold(&fleet).await?;
     let held = applied(victim).await?;

@@ -70,7 +70,7 @@ async fn small_disks(fleet: &Fleet) -> Result<Vec<SmallDisk>> {
         node.stop().await?;
         disks.push(SmallDisk::below(node)?);
         node.start()?;
-        fleet.wait_whole().await?;
+        fleet.wait_all_ready().await?;
     }
     Ok(disks)
 }
@@ -367,7 +367,7 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
     victim.kill9()?;
     disk.fill(0)?;
     victim.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     ensure!(!ballast.exists(), "the ballast is still there");
     let seen = cluster(victim).await?;
     ensure!(seen.applied_index > 0, "the node has applied no entries");

@@ -263,7 +263,7 @@ impl MovingTenant {
         if ended.state() == State::Done {
             (self.source, self.target) = (self.target, self.source);
         }
-        self.fleet.wait_whole().await?;
+        self.fleet.wait_all_ready().await?;
         self.wait_for_writes().await?;
         let resolved = tenants::wait_resolved(&self.service, &domain(self.number)).await?;
         ensure!(resolved.group() == self.source, "{resolved:?} after {ended:?}");

@@ -54,7 +54,7 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
     })
     .await?;
     away.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     let first = until("the first event of a watch", TIMEOUT, async || first_of(away).await).await?;
     ensure!(
         matches!(first, Event::Compacted(_)),
@@ -97,7 +97,7 @@ async fn play(
         if !faults.is_empty() {
             fall_behind(&world.fleet).await?;
         }
-        world.fleet.wait_whole().await?;
+        world.fleet.wait_all_ready().await?;
         until("enough messages to check", TIMEOUT, async || {
             Ok(watchers.with_streams(&is_enough).then_some(()))
         })

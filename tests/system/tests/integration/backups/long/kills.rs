@@ -120,5 +120,5 @@ async fn kill(fleet: &Fleet, victim: Victim, while_down: impl FnOnce() -> Result
         Victim::Leader => leader.start()?,
     }
     until("PostgreSQL", TIMEOUT, async || agent.postgres().ask("postgres", "SELECT").await.map(Some)).await?;
-    fleet.wait_whole().await
+    fleet.wait_all_ready().await
 }

@@ -42,7 +42,7 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
             "kill this node" => serving.kill9()?,
             "start all nodes" => {
                 fleet.nodes().iter().try_for_each(|node| node.start())?;
-                fleet.wait_whole().await?;
+                fleet.wait_all_ready().await?;
                 fleet.wait_replicated("vn-1").await?;
             }
             "revoke" => {

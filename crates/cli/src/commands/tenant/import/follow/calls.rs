@@ -16,11 +16,11 @@ use crate::{transfer, wait};
 impl Caller for Session {
     fn progress(&self, message: &str) {
         self.phase(message);
-        self.say(message);
+        self.print_note(message);
     }
 
     fn notice(&self, message: &str) {
-        self.complain(message);
+        self.print_warning(message);
     }
 
     fn operation<'a>(&'a self, id: &'a str) -> LocalBoxFuture<'a, Option<v1::Operation>> {
@@ -78,7 +78,7 @@ impl Loader for NewTenant<'_> {
     fn upload<'a>(&'a self, dump: Dump, operation: &'a v1::Operation) -> Call<'a, ()> {
         call(async move {
             let id = &operation.id;
-            self.session.say(&format!("{id}  (reeve op watch {id})"));
+            self.session.print_note(&format!("{id}  (reeve op watch {id})"));
             self.import.upload(dump, id, self.session).await
         })
     }

@@ -25,7 +25,7 @@ pub(super) async fn conclude(
     session: &Session,
 ) -> Result<v1::Operation, Failure> {
     if let Err(failure) = &ended {
-        session.say(&format!("stopping the import: {}", failure.what));
+        session.print_note(&format!("stopping the import: {}", failure.what));
     }
     match run.conclude(ended.as_ref().ok().cloned()).await {
         Outcome::Undone { reopened } => {
@@ -36,7 +36,7 @@ pub(super) async fn conclude(
             })
         }
         Outcome::Active(operation) => {
-            session.say(&format!("{} is active; the source stays closed to connections", run.slug()));
+            session.print_note(&format!("{} is active; the source stays closed to connections", run.slug()));
             Ok(*operation)
         }
         Outcome::Unknown => Err(unknown(run)),

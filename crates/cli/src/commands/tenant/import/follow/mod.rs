@@ -136,7 +136,7 @@ pub(super) async fn clean_up(import: &Import, session: &Session) -> Result<(), F
     let publications = foreign.leftovers().await?;
     if import.create.trial.dry_run && !publications.is_empty() {
         let would = format!("the publication {} would be removed", publications.join(", "));
-        return dry_run::tell(session, would, Removed { publications });
+        return dry_run::print_result(session, would, Removed { publications });
     }
     foreign.remove_leftovers(&publications, session).await?;
     session.print(&Removed { publications })

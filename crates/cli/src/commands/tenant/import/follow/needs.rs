@@ -16,13 +16,12 @@ pub(super) fn show<'a>(
     max_retained_wal: u64,
     session: &Session,
 ) -> Result<(Closer<'a>, Vec<String>), Failure> {
-    session.say("The import needs:");
+    session.print_note("The import needs:");
     for Need { what, remedy } in &needs.list {
         match remedy {
-            None => session.say(&format!(" {} {what}", session.paint(Colour::Green, "✓"))),
-            Some(remedy) => {
-                session.complain(&format!(" {} {what}\n     fix: {remedy}", session.paint(Colour::Red, "✗")))
-            }
+            None => session.print_note(&format!(" {} {what}", session.paint(Colour::Green, "✓"))),
+            Some(remedy) => session
+                .print_warning(&format!(" {} {what}\n     fix: {remedy}", session.paint(Colour::Red, "✗"))),
         }
     }
     let unmet = needs.list.iter().filter(|need| need.remedy.is_some()).count();
@@ -32,23 +31,24 @@ pub(super) fn show<'a>(
             .fix("meet those requirements, or import without --follow"));
     };
 
-    session.say("On the source, the import will:");
+    session.print_note("On the source, the import will:");
     for name in leftovers {
-        session.say(&format!(" - remove the publication {name} of an earlier import"));
+        session.print_note(&format!(" - remove the publication {name} of an earlier import"));
     }
-    session.say(&format!(
+    session.print_note(&format!(
         " - create a publication of {published} tables, and {SLOTS} temporary replication slots, named {name}; \
          the import gives up if the slots retain more than {} of WAL",
         bytes(max_retained_wal)
     ));
     for table in keyless {
         let table = table.replace(char::is_control, "?");
-        session.say(&format!(" - set REPLICA IDENTITY FULL on {table}"));
+        session.print_note(&format!(" - set REPLICA IDENTITY FULL on {table}"));
     }
-    session.say(" - at the switch, end all sessions, and set ALLOW_CONNECTIONS false and default_transaction_read_only");
-    session.say(" - undo all of that at the end, except that the database stays closed after a switch");
+    session.print_note(" - at the switch, end all sessions, and set ALLOW_CONNECTIONS false and default_transaction_read_only");
+    session
+        .print_note(" - undo all of that at the end, except that the database stays closed after a switch");
     for note in notes {
-        session.say(&format!("note: {}", note.replace(char::is_control, "?")));
+        session.print_note(&format!("note: {}", note.replace(char::is_control, "?")));
     }
     Ok((closer, idle_slots))
 }

@@ -84,7 +84,7 @@ impl Report {
             if let Some(phase) = phase.filter(|phase| *phase != row.state) {
                 row.state = phase;
                 if !session.is_watched() {
-                    session.say(&row.line());
+                    session.print_note(&row.line());
                 }
             }
         }
@@ -113,13 +113,13 @@ impl Report {
             Ok(Outcome::Skipped) => "skipped",
             Ok(Outcome::NotStarted) => "not started",
             Err(failure) => {
-                self.display.suspend(|| session.complain(&format!("{}: error: {failure}", row.tenant)));
+                self.display.suspend(|| session.print_warning(&format!("{}: error: {failure}", row.tenant)));
                 (row.exit, row.error) = (Some(failure.exit), Some(failure.to_string()));
                 FAILED
             }
         };
         state.clone_into(&mut row.state);
-        self.display.suspend(|| session.say(&row.line()));
+        self.display.suspend(|| session.print_note(&row.line()));
     }
 
     /// Records that the imports which have not ended will not start.

@@ -131,12 +131,12 @@ async fn a_cluster_switches_to_vault_and_survives_a_vault_outage() -> Result<()>
     .await?;
     ensure!(late.is_running());
     vault.unseal()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     app.eventually("key ls", |listed| listed["provider_failures"][0].is_null()).await?;
 
     drop(app);
     fleet.add_node().await?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     let admin = crate::fixtures::admin::Admin::of(&fleet)?;
     ensure!(is_complete(&admin.json("key rotate --timeout 120s", 0)?));
     drop(admin);

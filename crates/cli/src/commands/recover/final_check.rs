@@ -18,14 +18,14 @@ pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &
     let Some(ended) = ends.map(|time| (time.seconds, time.nanos)).max() else {
         return;
     };
-    admin.say("waiting for a backup of the recovered registry");
+    admin.print_note("waiting for a backup of the recovered registry");
     if !wait_for_registry_backup(admin, ended).await.unwrap_or(false) {
-        admin.complain(
+        admin.print_warning(
             "warning: no backup of the registry from after the recovery was found in the store; see `reeve status`",
         );
     }
     if !has_base_backup(admin, group).await.unwrap_or(false) {
-        admin.complain(&format!(
+        admin.print_warning(&format!(
             "warning: {group} has reported no base backup yet. If {group} is lost before its first base backup, the \
              writes since this recovery are lost; see `reeve backup base ls`"
         ));

@@ -78,5 +78,5 @@ pub(crate) fn list(session: &Session, versions: &Versions, heading: &str, script
              They all run again with the next migration forward.",
         );
     }
-    session.say(&text);
+    session.print_note(&text);
 }

@@ -1,7 +1,7 @@
 //! Statistics, tables and plots for `make bench`, which compares the registry with etcd on one machine.
 //!
-//! The program in `bin/reeve-bench` starts both clusters and measures them in interleaved rounds. The `reeve-load`
-//! crate generates the load.
+//! The program in `bin/reeve-bench` starts both clusters and measures them in interleaved rounds. The
+//! `reeve-load-generator` crate generates the load.
 
 pub mod cpu;
 pub mod gap;

@@ -33,16 +33,16 @@ const CRATES: [(&str, &str); 37] = [
     ("crates/import", "domain pki client schema database cli-core"),
     ("crates/installer", "domain pki storage proto client bootstrap local cli-core"),
     ("crates/pool", "domain pki client cli-core"),
-    ("crates/restore", "storage"),
-    ("crates/load", "pki proto client"),
+    ("crates/server-restore", "storage"),
+    ("crates/load-generator", "pki proto client"),
     ("crates/local", "pki storage proto convert client schema bootstrap"),
     (
         "crates/cli",
-        "domain keys pki storage proto convert audit client schema database import restore bootstrap load local \
-         cli-core installer pool",
+        "domain keys pki storage proto convert audit client schema database import server-restore \
+         bootstrap load-generator local cli-core installer pool",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
-    ("crates/bench", "domain pki client load local consensus registry"),
+    ("crates/bench", "domain pki client load-generator local consensus registry"),
     ("tests/architecture", ""),
     ("tests/deploy", ""),
     ("tests/features", ""),

@@ -17,7 +17,7 @@ use reeve_bench::summary::{Row, Settings, Unit};
 use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::grpc::v1::tenant_service_client::TenantServiceClient;
 use reeve_client::v1::{Claim, ResolveRequest, UpdateTenantRequest};
-use reeve_load::write;
+use reeve_load_generator::write;
 use reeve_local::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};

@@ -5,9 +5,9 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use reeve_load::resolve::Level;
-use reeve_load::tally::Tally;
-use reeve_load::{empty, resolve, watch, write};
+use reeve_load_generator::resolve::Level;
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::{empty, resolve, watch, write};
 
 use crate::plan::{CONNECTIONS, Plan, WATCHERS, watcher_connections};
 use crate::registry::Registry;

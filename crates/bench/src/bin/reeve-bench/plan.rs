@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use reeve_bench::summary::Settings;
-use reeve_load::driver::Load;
-use reeve_load::watch;
+use reeve_load_generator::driver::Load;
+use reeve_load_generator::watch;
 
 use crate::Args;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use reeve_bench::profile::{Profile, Stacks, markdown};
 use reeve_bench::summary::Settings;
-use reeve_load::tally::Tally;
-use reeve_load::{resolve, write};
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::{resolve, write};
 
 use crate::perf::{FREQUENCY, Perf};
 use crate::plan::{CONNECTIONS, Plan, READING};

@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 use reeve_bench::cpu;
 use reeve_bench::pairing::Samples;
 use reeve_bench::summary::{Row, Settings, Unit};
-use reeve_load::tally::Tally;
-use reeve_load::{empty, resolve, write};
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::{empty, resolve, write};
 
 use crate::etcd::{self, Etcd};
 use crate::plan::{CONNECTIONS, OPEN_LOOP_IN_FLIGHT, Plan, READING, WRITING};

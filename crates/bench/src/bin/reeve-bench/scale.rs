@@ -21,10 +21,10 @@ use reeve_client::v1::{
     claim,
 };
 use reeve_client::{grpc::Api, v1};
-use reeve_load::driver::Load;
-use reeve_load::tally::Tally;
-use reeve_load::target::Target;
-use reeve_load::{resolve, write};
+use reeve_load_generator::driver::Load;
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::target::Target;
+use reeve_load_generator::{resolve, write};
 use reeve_local::{Fleet, Node, fake_agent, http, tenants, until_precisely};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};

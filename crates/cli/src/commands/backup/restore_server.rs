@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use reeve_domain::backup::wal_archive::wal_key_of;
 use reeve_domain::cluster::keys::Ring;
-use reeve_restore::{Request, SUPERUSER, Step, Target};
+use reeve_server_restore::{Request, SUPERUSER, Step, Target};
 use reeve_storage::backup::pgbackrest::config::{self, Bucket, Credentials};
 use reeve_storage::backup::pgbackrest::{GOOGLE_KEY_FILE, ROOT};
 use reeve_storage::store::{Location, Service};
@@ -214,8 +214,8 @@ async fn restore(
     })
 }
 
-fn not_restored(error: reeve_restore::Error) -> Failure {
-    use reeve_restore::Error;
+fn not_restored(error: reeve_server_restore::Error) -> Failure {
+    use reeve_server_restore::Error;
     let message = error.to_string();
     match error {
         Error::UnfitPath { bytes_max } => {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use clap::Args;
 use reeve_client::{Access, Fleet, Selector};
-use reeve_load::tally::Tally;
+use reeve_load_generator::tally::Tally;
 use serde::Serialize;
 
 use super::at_least_one;

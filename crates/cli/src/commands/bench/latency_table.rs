@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reeve_load::tally::Tally;
+use reeve_load_generator::tally::Tally;
 use serde::Serialize;
 
 use crate::output::{Page, table};

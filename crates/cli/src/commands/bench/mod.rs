@@ -9,9 +9,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use reeve_load::driver::Load;
-use reeve_load::target::Target;
-use reeve_load::{empty, resolve, watch, write};
+use reeve_load_generator::driver::Load;
+use reeve_load_generator::target::Target;
+use reeve_load_generator::{empty, resolve, watch, write};
 
 use self::report::{Report, Settings};
 use crate::failure::{Exit, Failure};

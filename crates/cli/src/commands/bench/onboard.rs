@@ -11,8 +11,8 @@ use clap::Args;
 use futures::stream::{self, StreamExt};
 use reeve_client::v1::operation::State;
 use reeve_client::{grpc::Api, v1};
-use reeve_load::tally::Tally;
-use reeve_load::target::reason_of;
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::target::reason_of;
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 

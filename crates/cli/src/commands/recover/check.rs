@@ -80,7 +80,8 @@ pub(super) async fn run(
         ));
     }
     let postgres = earlier.map_or_else(|| forecast.postgres(&answering), |earlier| earlier.postgres);
-    let bin_dir = postgres.and_then(|major| reeve_restore::find_programs(None, &major.to_string()).ok());
+    let bin_dir =
+        postgres.and_then(|major| reeve_server_restore::find_programs(None, &major.to_string()).ok());
     if let Some(major) = postgres.filter(|_| bin_dir.is_none()) {
         let why = "a WAL archive can be replayed only by the major version that wrote it";
         let failure = Failure::error(format!("PostgreSQL {major} is not installed"), why);

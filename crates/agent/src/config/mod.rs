@@ -127,7 +127,8 @@ pub enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Isolation {
-    /// The interval between rounds of the isolation check, 1 s to 60 s.
+    /// The longest interval between results of the isolation check, 1 s to 60 s. A round starts after five sixths of it,
+    /// to leave time for the round itself.
     pub every_s: u64,
     /// The minimum number of tenant databases that one round inspects. The others follow in later rounds.
     pub databases_per_round: usize,
@@ -543,7 +544,21 @@ mod tests {
     fn the_configuration_reference_lists_every_key() {
         let sources = ["agent/src/config", "host/src/installation"];
         let defaults = serde_json::to_value(Config::default()).unwrap();
-        reeve_local::docs::check_config_keys("Agent keys", &defaults, &sources).unwrap();
+        let tuning = [
+            "postgres.audit.max_spool_mb",
+            "postgres.audit.compare_every_s",
+            "isolation.every_s",
+            "isolation.databases_per_round",
+            "isolation.probe",
+            "health.every_s",
+            "health.login_every_s",
+            "health.measure_every_s",
+            "health.tries_per_round",
+            "health.databases_per_round",
+            "integrity.",
+            "backups.jobs",
+        ];
+        reeve_local::docs::check_config_keys("Agent", &defaults, &sources, &tuning).unwrap();
     }
 
     pub(super) fn layered(text: &str, flags: &[&str]) -> Result<Layered<Config>, Error> {

@@ -15,21 +15,33 @@ struct Field {
 
 type Structs = HashMap<String, Vec<Field>>;
 
-/// Compares the table under `heading` in the configuration reference with the program's `Config`.
+/// Compares the tables "PROGRAM keys" and "PROGRAM tuning" in the configuration reference with the program's `Config`.
 ///
 /// `defaults` is the serialized default `Config`. `sources` are the folders below `crates/` that define the
-/// configuration structs. If two folders define a struct of the same name, the first folder wins.
-pub fn check_config_keys(heading: &str, defaults: &Value, sources: &[&str]) -> Result<()> {
+/// configuration structs. If two folders define a struct of the same name, the first folder wins. A key goes into the
+/// second table if it starts with one of `tuning`.
+pub fn check_config_keys(program: &str, defaults: &Value, sources: &[&str], tuning: &[&str]) -> Result<()> {
     let mut structs = Structs::new();
     for folder in sources {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder);
         read_structs(&folder, &mut structs)?;
     }
     let rows = rows(&structs, "Config", "", "", defaults)?;
+    let has_prefix = |row: &str, prefix: &str| row.starts_with(&format!("| `{prefix}"));
+    for prefix in tuning {
+        ensure!(rows.iter().any(|row| has_prefix(row, prefix)), "no key starts with {prefix}");
+    }
+    let (tuning_rows, other_rows): (Vec<String>, Vec<String>) =
+        rows.into_iter().partition(|row| tuning.iter().any(|prefix| has_prefix(row, prefix)));
     super::check("reference/configuration.md", |page| {
-        // Empty the table first. `with_rows` would otherwise append a new key at the end, away from its section.
-        super::with_rows(&super::with_rows(page, heading, [])?, heading, rows)
+        let page = replace_table(page, &format!("{program} keys"), other_rows)?;
+        replace_table(&page, &format!("{program} tuning"), tuning_rows)
     })
+}
+
+fn replace_table(page: &str, heading: &str, rows: Vec<String>) -> Result<String> {
+    // Empty the table first. `with_rows` would otherwise append a new key at the end, away from its section.
+    super::with_rows(&super::with_rows(page, heading, [])?, heading, rows)
 }
 
 fn rows(

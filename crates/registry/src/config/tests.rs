@@ -179,5 +179,24 @@ fn the_backup_section_loads_on_its_own_from_a_file_and_the_environment() {
 fn the_configuration_reference_lists_every_key() {
     let sources = ["registry/src/config", "storage/src/store"];
     let defaults = serde_json::to_value(super::Config::default()).unwrap();
-    reeve_local::docs::check_config_keys("Registry keys", &defaults, &sources).unwrap();
+    let tuning = [
+        "web.connections",
+        "web.header_bytes",
+        "web.body_bytes",
+        "web.request_ms",
+        "web.idle_ms",
+        "raft.",
+        "disk.",
+        "scrub.",
+        "runtime.",
+        "limits.",
+        "backup.deadline_ms",
+        "backup.s3.patience_ms",
+        "rotation.at_once",
+        "access.issuing_ca_lifetime_ms",
+        "access.ca_check_interval_ms",
+        "alerts.patience_ms",
+        "bench.",
+    ];
+    reeve_local::docs::check_config_keys("Registry", &defaults, &sources, &tuning).unwrap();
 }

@@ -66,7 +66,7 @@ impl From<v1::ca::Behind> for Behind {
                 format!("its join token to be used, or to expire at {}", to_the_second(&time(Some(at))))
             }
             (None, v1::Role::Node) => "to be running, with identity.ca writable".to_owned(),
-            (None, v1::Role::Agent) => "to run a release newer than 0.1, with PostgreSQL up".to_owned(),
+            (None, v1::Role::Agent) => "to be running, with PostgreSQL up".to_owned(),
             (None, v1::Role::Service) => {
                 "to be running, or a `reeve ca sync` with its certificate files".to_owned()
             }

@@ -23,7 +23,7 @@ use crate::session::Session;
   reeve cdc create --channel ehr --to tls://bus.example:4222/ehr.changes --region vn --mask rules.toml
 
 An admin must have allowed the sink's host. An HTTP sink's signing secret is shown only once.
-If the group was created by release 0.2 or earlier, PostgreSQL must restart once before the first stream can run."
+Unless the group has wal_level = logical, PostgreSQL must restart once before the first stream can run."
 )]
 pub struct Create {
     /// The tenant's id or slug

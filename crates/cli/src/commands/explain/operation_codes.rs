@@ -152,8 +152,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "MAINTENANCE_NOT_STARTED",
-        "The tenant's maintenance could not begin, for example because its agent is too old, or because its group \
-         has no integrity checks.",
+        "The tenant's maintenance could not begin, for example because its group has no integrity checks.",
         "The message says why. Remove the cause, then run `reeve maintain retry`.",
     ),
     (

@@ -57,8 +57,8 @@ const REQUEST: &[(R, &str)] = &[
         R::RateLimited,
         "A rate or concurrency limit on calls, bytes, streams, sessions or connections was exceeded, or \
          the request did not arrive completely within `limits.request_ms`. Metadata `limit` names the \
-         setting and, for a count, `most` gives its value. Retry after the delay in `RetryInfo`; \
-         [limits.md](limits.md) lists other remedies.",
+         setting and, for a count, `most` gives its value. Retry after the delay in `RetryInfo`, \
+         send fewer calls at once, or raise that [setting](configuration.md#registry-tuning).",
     ),
 ];
 
@@ -190,9 +190,8 @@ const TENANTS: &[(R, &str)] = &[
     ),
     (
         R::SchemaNotFound,
-        "The registry does not store this schema channel, or a chunk of its files. The registry has no files \
-         for a channel that exists only as a folder on the agents. `reeve schema ls` shows the channels; \
-         `reeve schema push` stores a channel.",
+        "The registry does not store this schema channel, or a chunk of its files. `reeve schema ls` shows \
+         the channels; `reeve schema push` stores a channel.",
     ),
     (
         R::StreamNotFound,
@@ -222,8 +221,7 @@ const TENANTS: &[(R, &str)] = &[
     (
         R::AgentTooOld,
         "The operation needs a step that the agent named in the message does not support. Nothing was \
-         started. Upgrade that agent. To delete a tenant without upgrading, use `reeve tenant delete \
-         --no-backup`.",
+         started. Upgrade that agent.",
     ),
 ];
 
@@ -300,14 +298,14 @@ const REGISTRY: &[(R, &str)] = &[
     ),
     (
         R::ClusterVersionTooLow,
-        "The request needs a later [cluster version](../guides/upgrades.md) than some nodes support; the \
-         message names those nodes. Nothing was changed. Upgrade all nodes, then retry.",
+        "The request needs a later [cluster version](../guides/upgrades.md#the-cluster-version) than some nodes \
+         support; the message names those nodes. Nothing was changed. Upgrade all nodes, then retry.",
     ),
     (
         R::ProgramVersionUnfit,
-        "The joining node runs a release that is too old or too new to read this cluster's log. Install \
-         the release that the other nodes run. An agent older than 0.4 gets this reason too: upgrade it to 0.4 \
-         first.",
+        "The joining node, or the agent, runs a release that is too old or too new for this cluster. Install \
+         the release that the message names or that the other nodes run. An [upgrade](../guides/upgrades.md) \
+         cannot skip a release.",
     ),
     (R::Internal, "Reeve has a bug, or a disk is failing. The node's log has the cause; please report it."),
 ];

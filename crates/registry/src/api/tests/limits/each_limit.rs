@@ -18,7 +18,7 @@ use tonic_prost::ProstCodec;
 
 use super::request_bodies::{ENROLL, RawCall, first_of};
 use crate::api::tests::*;
-use crate::config::{Config, Limits, Rate, Rates};
+use crate::config::{Limits, Rate, Rates};
 
 const ANN: &str = ADMIN;
 
@@ -395,29 +395,4 @@ async fn http2_queues_streams_beyond_the_limit_of_a_connection() {
     }
     drop(first);
     tokio::time::timeout(TIMEOUT, second).await.expect("the queued call never ran").unwrap().unwrap();
-}
-
-#[test]
-fn the_limits_page_lists_every_limit_with_its_default() {
-    let page = reeve_local::docs::read("reference/limits.md").unwrap();
-    let defaults = toml::Table::try_from(Config::default().limits).unwrap();
-    let mut missing = Vec::new();
-    for (name, value) in &defaults {
-        match value {
-            toml::Value::Table(rates) => {
-                for (class, rate) in rates {
-                    let row = format!(
-                        "| `limits.rates.{class}` | {} a second, {} at once |",
-                        rate["per_second"], rate["burst"]
-                    );
-                    missing.extend((!page.contains(&row)).then_some(row));
-                }
-            }
-            value => {
-                let row = format!("| `limits.{name}` | {value} |");
-                missing.extend((!page.contains(&row)).then_some(row));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "docs/reference/limits.md lacks {missing:#?}");
 }

@@ -68,43 +68,66 @@ FIRST_STEPS = (
 
 TENANT_IN_USE = (
     Page(
-        "docs/guides/schema-changes.md",
+        "docs/start/existing-databases.md",
         has_shell_blocks=True,
         prepare=(
             "migration 20260101000000_init 'CREATE TABLE patient (name text);' 'DROP TABLE patient;'",
             "echo \"INSERT INTO patient VALUES ('An');\" >prisma/seed.sql",
+            "reeve schema push app prisma/migrations --seed prisma/seed.sql",
+            "reeve tenant create staging --region vn --channel app",
+            "reeve tenant export staging old.dump",
         ),
-        # `export` would hide the command's exit status.
-        values={"export DATABASE_URL": "DATABASE_URL"},
+        # A dump stands for the old server. The system tests import from live servers.
+        values={"$OLD/ehr_cho_ray": "old.dump", "--region local": "--region vn --channel app"},
+        left_out=("--databases", "psql $OLD"),
+    ),
+    Page(
+        "docs/start/schema-changes.md",
+        has_shell_blocks=True,
         before={
-            "reeve psql": "reeve tenant create staging --region vn --channel app",
             "prisma/migrations --dry-run": "add_column 20260102000000 born; add_column 20260103000000 phone",
             "migrate cho-ray --dry-run": "add_column 20260104000000 email && reeve schema push app prisma/migrations",
         },
         left_out=("npx prisma",),
     ),
     Page(
+        "docs/start/restore.md",
+        has_shell_blocks=True,
+        prepare=("reeve backup create cho-ray",),
+        values={"2026-03-14T09:26:53+07:00": '"$now"'},
+        before={"--time 2026": "eventually can_restore_now"},
+        # This fleet is not ten minutes old, and has no table "Patient". The tenant is undeleted further down.
+        left_out=("10 minutes ago", '"Patient"', "tenant undelete"),
+    ),
+    Page(
         "docs/guides/backups.md",
         has_shell_blocks=True,
-        prepare=("reeve backup create cho-ray", "mkdir -m 755 backups"),
+        prepare=("mkdir -m 755 backups",),
         values={
-            "2026-03-14T09:26:53+07:00": '"$now"',
             "store add": "store add --name second",
             "/mnt/backups": '"$PWD/backups"',
-            "--root-key root.key": "--root-key fleet/root.key",
-            "my-clinic.dump": "cho-ray.dump",
-            "--channel clinic": "--channel app",
-            "--dbname scratch": "--file scratch.sql",
             "b_0123456789abcdef": "$(reeve backup ls cho-ray -o json | jq -r '.backups[-1].id')",
         },
-        before={
-            "--time 2026": "eventually can_restore_now",
-            "tenant undelete": "reeve tenant unhold cho-ray"
-            " && reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss",
-            "--out cho-ray.dump": "rm cho-ray.dump",
+        before={"backup rm": "reeve tenant unhold cho-ray"},
+        # The CLI's tests run these against servers of their own.
+        left_out=("s3://", "gs://", "blob.core.windows.net"),
+    ),
+    Page(
+        "docs/start/restore.md",
+        section="Undelete a tenant",
+        has_shell_blocks=True,
+        prepare=("reeve tenant delete cho-ray --confirm cho-ray --accept-backup-loss",),
+    ),
+    Page(
+        "docs/reference/recovery.md",
+        has_shell_blocks=True,
+        prepare=("rm cho-ray.dump",),
+        values={
+            "/mnt/backups": '"$PWD/backups"',
+            "--root-key root.key": "--root-key fleet/root.key",
+            "--dbname scratch": "--file scratch.sql",
         },
-        # The CLI's tests run these against servers of their own. This fleet is not ten minutes old.
-        left_out=("s3://", "gs://", "blob.core.windows.net", "postgresql://", "10 minutes ago"),
+        left_out=("restore-server",),
     ),
     Page("docs/guides/postgresql-settings.md", values={"8GB": "96MB", "4GB": "64MB"}),
 )
@@ -120,10 +143,8 @@ MOVES = Page(
     values={"--to vn-2": "--to sg-1", "drain vn-1": "drain vn-1 --to sg"},
 )
 
-# The CLI's tests run the rest of this page.
 LOST_GROUP = Page(
-    "docs/guides/disaster-recovery.md",
-    section="Recover a lost group",
+    "docs/guides/recover-group.md",
     has_shell_blocks=True,
     prepare=("reeve backup create cho-ray",),
     # The moves leave cho-ray on eu-1, too recently for it to be in that group's WAL archive.

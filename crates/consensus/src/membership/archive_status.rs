@@ -69,7 +69,7 @@ impl ArchiveStatuses {
     }
 
     /// The nodes that recently reported a complete archive in this term.
-    pub(crate) fn lately(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
+    pub(crate) fn recent(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
         let reports = self.0.lock();
         let counts = |question: &StatusPoll| {
             question.term == term && now.saturating_duration_since(question.at) <= LATELY
@@ -88,7 +88,7 @@ impl IncompleteSince {
     ///
     /// The timer starts only when the leader has opened its own archive. After a restart of all nodes, the archives may
     /// well be complete, but no node can report that until it has opened its archive.
-    pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
+    pub(crate) fn has_lasted(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
             false => _ = self.0.get_or_insert(now),
@@ -99,7 +99,7 @@ impl IncompleteSince {
 
 impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
-    pub(crate) fn own_whole(&self) -> Option<u64> {
+    pub(crate) fn own_complete_index(&self) -> Option<u64> {
         // Read the applied index before checking the archive for gaps. When a node installs a snapshot, it records
         // the gap before it publishes the new applied index. So this order cannot miss a gap below the index.
         let applied_index = self.published().applied_index;
@@ -121,48 +121,52 @@ mod tests {
 
     #[test]
     fn a_report_expires_and_is_valid_only_in_its_term() {
-        let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
+        let (archive_statuses, start) = (ArchiveStatuses::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        wholes.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
+        archive_statuses.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
         let whole = CompleteArchive { upto: 990, lag: 10 };
-        assert_eq!(wholes.lately(3, at(1_900)), [(2, whole)].into());
-        assert_eq!(wholes.lately(3, at(2_100)), [].into(), "the report has expired");
-        assert_eq!(wholes.lately(4, at(100)), [].into(), "the report is from another term");
-        wholes.forget();
-        assert_eq!(wholes.lately(3, at(100)), [].into());
+        assert_eq!(archive_statuses.recent(3, at(1_900)), [(2, whole)].into());
+        assert_eq!(archive_statuses.recent(3, at(2_100)), [].into(), "the report has expired");
+        assert_eq!(archive_statuses.recent(4, at(100)), [].into(), "the report is from another term");
+        archive_statuses.forget();
+        assert_eq!(archive_statuses.recent(3, at(100)), [].into());
     }
 
     #[test]
     fn the_response_to_the_latest_poll_wins() {
-        let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
+        let (archive_statuses, start) = (ArchiveStatuses::default(), Instant::now());
         let later = start + Duration::from_millis(100);
-        wholes.record_response(2, status_poll(3, later), &lead_response(false, None));
-        wholes.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
-        assert_eq!(wholes.lately(3, later), [].into(), "the late response to an earlier poll is ignored");
-        wholes.record_response(2, status_poll(3, later), &lead_response(true, None));
+        archive_statuses.record_response(2, status_poll(3, later), &lead_response(false, None));
+        archive_statuses.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
+        assert_eq!(
+            archive_statuses.recent(3, later),
+            [].into(),
+            "the late response to an earlier poll is ignored"
+        );
+        archive_statuses.record_response(2, status_poll(3, later), &lead_response(true, None));
         let older = CompleteArchive { upto: u64::MAX, lag: 0 };
-        assert_eq!(wholes.lately(3, later), [(2, older)].into(), "an older release sends no index");
+        assert_eq!(archive_statuses.recent(3, later), [(2, older)].into(), "an older release sends no index");
     }
 
     #[test]
     fn the_wait_for_a_complete_archive_times_out() {
-        let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
+        let (mut incomplete, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(!nobody.is_whole(true, false, at(0)));
-        assert!(!nobody.is_whole(true, false, at(9)));
-        assert!(nobody.is_whole(true, false, at(10)));
-        assert!(!nobody.is_whole(true, true, at(11)));
-        assert!(!nobody.is_whole(true, false, at(12)));
-        assert!(!nobody.is_whole(true, false, at(21)));
+        assert!(!incomplete.has_lasted(true, false, at(0)));
+        assert!(!incomplete.has_lasted(true, false, at(9)));
+        assert!(incomplete.has_lasted(true, false, at(10)));
+        assert!(!incomplete.has_lasted(true, true, at(11)));
+        assert!(!incomplete.has_lasted(true, false, at(12)));
+        assert!(!incomplete.has_lasted(true, false, at(21)));
     }
 
     #[test]
     fn the_timeout_does_not_run_while_the_archive_opens() {
-        let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
+        let (mut incomplete, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(!nobody.is_whole(false, false, at(0)));
-        assert!(!nobody.is_whole(false, false, at(60)));
-        assert!(!nobody.is_whole(true, false, at(61)), "the timeout starts now");
-        assert!(nobody.is_whole(true, false, at(71)));
+        assert!(!incomplete.has_lasted(false, false, at(0)));
+        assert!(!incomplete.has_lasted(false, false, at(60)));
+        assert!(!incomplete.has_lasted(true, false, at(61)), "the timeout starts now");
+        assert!(incomplete.has_lasted(true, false, at(71)));
     }
 }

@@ -56,7 +56,7 @@ fn statement(at: SystemTime) -> Statement {
         agent: Name::parse("vn-1").unwrap(),
         revision: Revision(7),
         at: Stamp(at.as_millis() as u64),
-        said: StatementBody::Gone(TenantId::from_random(1)),
+        body: StatementBody::Gone(TenantId::from_random(1)),
     }
 }
 
@@ -176,7 +176,7 @@ fn a_signed_record_with_an_out_of_range_number_is_refused() {
     assert!(open_at(NUMBER_MAX).is_ok());
     for absurd in [NUMBER_MAX + 1, u64::MAX - 1, u64::MAX] {
         let refused = open_at(absurd).unwrap_err();
-        assert!(matches!(refused, Error::Absurd(_)), "{refused}");
+        assert!(matches!(refused, Error::OutOfRange(_)), "{refused}");
         let message = refused.to_string();
         assert!(message.contains("revision") && message.contains(&absurd.to_string()), "{message}");
     }

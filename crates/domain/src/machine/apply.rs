@@ -25,7 +25,7 @@ use crate::tenant::resolve::{self, Resolution};
 
 /// A change can start or end operations as a side effect. The change's audit record names at most this many of those
 /// operations.
-const BESIDE_MAX: usize = 16;
+const OTHERS_MAX: usize = 16;
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     }
 
     let watched = (!state.webhooks.is_empty()).then(|| state.clone());
-    let applied = match carry_out(state, at, entry) {
+    let applied = match apply_atomically(state, at, entry) {
         Ok((before, change, given)) if change.happened => {
             if let Some(earlier) = &watched {
                 crate::stream::webhook::detect::record(earlier, state, at);
@@ -96,13 +96,13 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
         crate::cluster::keys::check(state, &entry.command)?;
     }
     match &entry.actor {
-        Actor::Founder if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
-        Actor::Founder => Ok(()),
+        Actor::FirstNode if founded => Err(Refusal::AlreadyExists("the cluster".to_owned())),
+        Actor::FirstNode => Ok(()),
         _ if !founded => Err(Refusal::Unauthenticated(entry.actor.name().to_owned())),
         _ if entry.policy_rev != state.policy_rev && depends_on_policies(state, &entry.actor) => {
             Err(Refusal::PolicyChanged)
         }
-        Actor::Pilot | Actor::Joiner => Ok(()),
+        Actor::Controller | Actor::Joiner => Ok(()),
         Actor::Principal(id) => match state.principals.get(id) {
             None => Err(Refusal::Unauthenticated(id.clone())),
             Some(p) if p.revoked || p.rev != entry.principal_rev => {
@@ -133,7 +133,11 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 /// copy-on-write, so cloning is cheap, but modifying the clone copies data. To avoid most of that copying, some
 /// commands run directly on the state ("in place"). That is safe only for a command that makes all of its checks
 /// before it changes anything.
-fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
+fn apply_atomically(
+    state: &mut State,
+    at: Stamp,
+    entry: &Entry,
+) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
         let before = Baseline::of(state, state, &subject);
@@ -173,8 +177,8 @@ struct Baseline {
 impl Baseline {
     fn of(state: &State, next: &State, change: &Change) -> Baseline {
         let mut touched: Vec<_> = change.tenant.iter().cloned().collect();
-        let beside = change.group.iter().filter_map(|group| next.placed.get(group));
-        touched.extend(beside.flatten().cloned());
+        let others = change.group.iter().filter_map(|group| next.placed.get(group));
+        touched.extend(others.flatten().cloned());
         let resolved = touched.into_iter().map(|id| {
             let was = state.tenants.get(&id).map(|tenant| resolve::of(state, tenant));
             (id, was)
@@ -211,10 +215,10 @@ fn commit(
     if let Some(used) = &entry.seed.approval {
         approval::spend(state, used);
     }
-    let turned = turned(before, state, &change);
-    let record = record(before, state, at, entry, &change, &turned);
+    let other_operations = other_operations(before, state, &change);
+    let record = record(before, state, at, entry, &change, &other_operations);
     let retired = retire(state);
-    let events = events(before, state, entry, &change, &turned);
+    let events = events(before, state, entry, &change, &other_operations);
     Applied {
         revision: state.revision,
         outcome: Ok(given),
@@ -230,7 +234,7 @@ fn record(
     at: Stamp,
     entry: &Entry,
     change: &Change,
-    turned: &[Arc<Operation>],
+    other_operations: &[Arc<Operation>],
 ) -> Record {
     let shard = change.shard();
     let salt = entry.seed.salt;
@@ -240,7 +244,7 @@ fn record(
     let mut head = state.heads.get(shard.as_str()).copied().unwrap_or_default();
     let approved = approval::note(state, entry.seed.approval.as_ref());
     let (actor, outcome) = match &entry.command {
-        Command::Policy(access::policy::Order::RecordRefusal(refused)) => {
+        Command::Policy(access::policy::PolicyCommand::RecordRefusal(refused)) => {
             (refused.caller.as_str(), "refused")
         }
         _ => (entry.actor.name(), "done"),
@@ -266,7 +270,7 @@ fn record(
                 false if has_both => format!("{detail}; {given}"),
                 false => detail,
             };
-            let summary = format!("{summary}{}{approved}", beside(turned));
+            let summary = format!("{summary}{}{approved}", describe_others(other_operations));
             summary.trim_start_matches("; ").to_owned()
         },
         request_id: entry.request.as_ref().map_or_else(String::new, |k| k.id.as_str().to_owned()),
@@ -311,7 +315,7 @@ fn events(
     state: &State,
     entry: &Entry,
     change: &Change,
-    turned: &[Arc<Operation>],
+    other_operations: &[Arc<Operation>],
 ) -> Vec<Event> {
     let mut events: Vec<_> = change.group.iter().cloned().map(Event::Group).collect();
     for (id, was) in &before.resolved {
@@ -325,7 +329,7 @@ fn events(
     events.extend(change.operation.clone().map(Event::Operation));
     // Skip the operations that are no longer in State. If many operations end together, some of them are archived
     // immediately.
-    for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
+    for operation in other_operations.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
         // A change to tenant A can start the queued deletion of tenant B, and B then stops resolving. The loop above
         // covers only the tenants that the change affects directly, so add the event for B here.
@@ -339,11 +343,11 @@ fn events(
                 events.push(Event::Access(id.clone()));
             }
         }
-        Command::Identity(access::identity::Command::Revoke(order)) => {
-            events.push(Event::Access(order.principal.clone()));
+        Command::Identity(access::identity::Command::Revoke(command)) => {
+            events.push(Event::Access(command.principal.clone()));
         }
-        Command::ManageReplication(order) => {
-            if let replication::commands::Action::RemoveMember(member) = &order.action {
+        Command::ManageReplication(command) => {
+            if let replication::commands::Action::RemoveMember(member) = &command.action {
                 events.push(Event::Access(principal::agent_principal(state, member)));
             }
         }
@@ -356,7 +360,7 @@ fn events(
 }
 
 /// The other operations that the change started or ended.
-fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
+fn other_operations(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operation>> {
     if !before.touches_others {
         return Vec::new();
     }
@@ -368,15 +372,15 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
 }
 
 /// Describes the other operations that a change started or ended, for the audit record.
-fn beside(turned: &[Arc<Operation>]) -> String {
-    let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
+fn describe_others(other_operations: &[Arc<Operation>]) -> String {
+    let summary = other_operations.iter().take(OTHERS_MAX).map(|operation| match operation.status {
         operation::Status::Undone => format!("; {} not possible", operation.id),
         operation::Status::Undoing => format!("; {} cancelled", operation.id),
         _ => format!("; {} begun", operation.id),
     });
     let mut summary: String = summary.collect();
-    if turned.len() > BESIDE_MAX {
-        summary.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
+    if other_operations.len() > OTHERS_MAX {
+        summary.push_str(&format!("; {} more", other_operations.len() - OTHERS_MAX));
     }
     summary
 }

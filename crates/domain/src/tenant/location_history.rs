@@ -28,7 +28,7 @@ use crate::values::Name;
 const LINGER_MS: u64 = DAY_MS;
 /// A step with one of these goals brings rows to its group, or removes rows from there.
 const GOALS: [Goal; 5] =
-    [Goal::RemoveCopy, Goal::LoadDatabase, Goal::RestoreServer, Goal::CloseDoors, Goal::DropSideDatabase];
+    [Goal::RemoveCopy, Goal::LoadDatabase, Goal::RestoreServer, Goal::RemoveHbaRules, Goal::DropSideDatabase];
 
 /// The groups that have held each tenant's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -236,14 +236,14 @@ pub(crate) fn rebuild(state: &mut State) {
     state.location_history.unread_until = (state.ended.len() >= ENDED_MAX).then_some(state.revision);
 }
 
-pub(crate) fn backfill(state: &mut State, order: Backfill) -> Change {
+pub(crate) fn backfill(state: &mut State, command: Backfill) -> Change {
     if state.location_history.unread_until.is_none() {
         return Change::none();
     }
-    for (tenant, visit) in order.visits {
+    for (tenant, visit) in command.visits {
         add(state, &tenant, visit);
     }
-    if order.is_last {
+    if command.is_last {
         state.location_history.unread_until = None;
     }
     Change::of(AuditResource::Cluster)

@@ -9,7 +9,7 @@ use reeve_domain::backup::{self, policy};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
 use reeve_domain::compliance::data_access::{self, AccessLog};
 use reeve_domain::compliance::{self, Check, Observed, Outcome, TenantReport};
-use reeve_domain::group::encryption::{Folder, Order, Report, Status};
+use reeve_domain::group::encryption::{EncryptionCommand, Folder, Report, Status};
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::monitoring::alert;
 use reeve_domain::monitoring::health::{AgeLimits, DatabaseMeasurements};
@@ -101,7 +101,10 @@ fn attested_encryption_is_reported_as_not_checked() {
     };
     detect(&mut world, Status::NotEncrypted);
     expect(&world, "encryption_at_rest", Failed, "vn-1 is not encrypted");
-    world.say(Command::Encryption(Order::Attest { member: name("vn-1"), evidence: Some("vol-1".into()) }));
+    world.propose(Command::Encryption(EncryptionCommand::Attest {
+        member: name("vn-1"),
+        evidence: Some("vol-1".into()),
+    }));
     expect(&world, "encryption_at_rest", NotChecked, "vol-1");
     detect(&mut world, Status::Encrypted);
     expect(&world, "encryption_at_rest", Passed, "dm-crypt");
@@ -153,7 +156,7 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
         identity: identity(20),
         accept_differences: Accept::Nothing,
     };
-    let cloned = world.say(Command::Backup(backup::Command::Clone(Box::new(clone))));
+    let cloned = world.propose(Command::Backup(backup::Command::Clone(Box::new(clone))));
     let mut record = audit::decode(&cloned.record.unwrap().canonical).unwrap();
     assert_eq!(audit::detail::original_of(&record), Some(tenant(1)));
 
@@ -214,8 +217,8 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
     expect(&world, "database_audit", NotChecked, "no record of vn-1");
     world.state.audit_store.members.insert(name("vn-1"), Default::default());
     expect(&world, "database_audit", Passed, "");
-    world.say_as(
-        Actor::Pilot,
+    world.propose_as(
+        Actor::Controller,
         Command::ReportAlerts(alert::ReportAlerts {
             raised: vec![alert::RaisedAlert {
                 tenant: None,

@@ -13,7 +13,7 @@ use reeve_storage::files;
 use tracing::{error, info};
 
 use super::check::CheckCursor;
-use super::locate_damage::{damage_location, odd_file};
+use super::locate_damage::{damage_location, damaged_file};
 use super::open::{guarded, open, set_aside};
 use super::startup_buffer::StartupBuffer;
 use super::store::Store;
@@ -47,9 +47,9 @@ pub(super) enum Job {
 /// Sends jobs to the writer thread.
 pub(super) struct JobSender {
     queue: SyncSender<Job>,
-    // `bell` must be declared after `queue`, so that `queue` is dropped first. Dropping `bell` then wakes the thread,
-    // which sees the closed queue and exits.
-    bell: Unparker,
+    // `unparker` must be declared after `queue`, so that `queue` is dropped first. Dropping `unparker` then wakes the
+    // thread, which sees the closed queue and exits.
+    unparker: Unparker,
 }
 
 struct Unparker(Thread);
@@ -62,7 +62,7 @@ impl Drop for Unparker {
 
 impl JobSender {
     pub(super) fn new(queue: SyncSender<Job>, thread: Thread) -> JobSender {
-        JobSender { queue, bell: Unparker(thread) }
+        JobSender { queue, unparker: Unparker(thread) }
     }
 
     /// Queues changes. If the thread is waiting for its batch to fill, this call does not wake it.
@@ -74,7 +74,7 @@ impl JobSender {
     /// Queues a job and wakes the thread at once.
     pub(super) fn ask(&self, job: Job) -> Result<(), ArchiveError> {
         self.queue.send(job).map_err(|_| ArchiveError::Stopped)?;
-        self.bell.0.unpark();
+        self.unparker.0.unpark();
         Ok(())
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn spawn(
         inbox,
         batch: Vec::new(),
         flush_failed: None,
-        is_whole_before_flush: Mutant::WholeBeforeFlush.is_planted(),
+        is_whole_before_flush: Mutant::CompleteBeforeFlush.is_injected(),
     };
     let thread = thread::Builder::new().name("archive".to_owned());
     let running = thread.spawn(move || work(worker)).map_err(ArchiveError::disk("starting a thread"))?;
@@ -228,10 +228,10 @@ impl Worker {
                 written.unwrap_or_else(log_failure);
                 done.send(()).ok();
             }
-            Job::Reach(revision, leaps) => {
+            Job::Reach(revision, revision_bumps) => {
                 written.unwrap_or_else(log_failure);
                 // Record the gaps even if the write failed. Otherwise the archive would report that it is complete.
-                self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
+                self.on_store(|store| store.reach(revision.0, &revision_bumps)).unwrap_or_else(log_failure);
                 // Decrement `reaching` before incrementing `written`. A reader waits until `written` reaches
                 // `queued`, and then expects `reaching` to be up to date.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
@@ -288,7 +288,7 @@ impl Worker {
         // writes from the Raft log when it restarts. Replacing the store would hide the failure, and would discard
         // the changes that had already reached the disk.
         broken.check_sound()?;
-        let location = odd_file(&self.shared.dir);
+        let location = damaged_file(&self.shared.dir);
         self.shared
             .damages
             .found(DataDirPart::Archive, format!("{location}: {cause}; it is set aside and fetched again"));
@@ -296,7 +296,7 @@ impl Worker {
         let store = open(&self.shared.dir, &self.shared.cipher)?;
         // Continue even if the gaps cannot be written to disk. The new store still has them in memory, and the broken
         // store must not stay in use.
-        store.reach(before.last(), &before.leaps()).unwrap_or_else(log_failure);
+        store.reach(before.last(), &before.revision_bumps()).unwrap_or_else(log_failure);
         self.shared.store.get().ok_or(ArchiveError::Opening)?.store(Arc::new(store));
         Ok(())
     }

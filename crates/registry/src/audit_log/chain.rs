@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use imbl::OrdMap;
-use reeve_domain::audit::store::{MemberHead, Order, UsedStore, layout, regional};
+use reeve_domain::audit::store::{AuditStoreCommand, MemberHead, UsedStore, layout, regional};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 
 use super::copy::{self, Written};
 use super::segment::{self, Segment};
-use super::store::{self, AuditStore, Found};
+use super::store::{self, AuditStore, SegmentRead};
 use super::{memory, propose};
 use crate::NodeContext;
 use crate::node::loops;
@@ -87,11 +87,11 @@ impl Stores {
 
     /// Reads an object. Ignores errors from the stores in `former`, because new records must still be stored if one of
     /// those stores is lost.
-    async fn get(&self, name: &str) -> Result<Found, String> {
+    async fn get(&self, name: &str) -> Result<SegmentRead, String> {
         let mut found = self.current.get(name).await?;
         for store in self.former.iter().flatten() {
-            if matches!(found, Found::Missing) {
-                found = store.get(name).await.unwrap_or(Found::Missing);
+            if matches!(found, SegmentRead::Missing) {
+                found = store.get(name).await.unwrap_or(SegmentRead::Missing);
             }
         }
         Ok(found)
@@ -99,17 +99,17 @@ impl Stores {
 
     /// Reads an object, and also returns the store that holds it. Fails if a store that may hold the object cannot be
     /// read.
-    pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, Found), String> {
+    pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, SegmentRead), String> {
         let mut found = Ok((&self.current, self.current.get(name).await?));
         for store in &self.former {
-            if !matches!(found, Ok((_, Found::Missing)) | Err(_)) {
+            if !matches!(found, Ok((_, SegmentRead::Missing)) | Err(_)) {
                 break;
             }
             let read = match store {
                 Ok(store) => store.get(name).await.map(|found| (store, found)),
                 Err(why) => Err(why.clone()),
             };
-            if !matches!(read, Ok((_, Found::Missing))) {
+            if !matches!(read, Ok((_, SegmentRead::Missing))) {
                 found = read;
             }
         }
@@ -118,13 +118,13 @@ impl Stores {
 
     async fn has_entry(&self, member: &Name, entry: u64) -> Result<bool, String> {
         let found = self.get(&layout::entry(member, entry)).await?;
-        Ok(!matches!(found, Found::Missing))
+        Ok(!matches!(found, SegmentRead::Missing))
     }
 
     async fn head_at(&self, member: &Name, entry: u64) -> Result<Option<MemberHead>, String> {
         Ok(match self.get(&layout::entry(member, entry)).await? {
-            Found::Intact(segment) => segment::head_of(entry, &segment).map(|(head, _)| head),
-            Found::Missing | Found::Altered => None,
+            SegmentRead::Intact(segment) => segment::head_of(entry, &segment).map(|(head, _)| head),
+            SegmentRead::Missing | SegmentRead::Altered => None,
         })
     }
 }
@@ -149,7 +149,7 @@ pub(super) async fn append(
             if let Some(detail) = segment.break_after(&head) {
                 warn!(%member, detail, "a member's chain of audit records is broken");
                 let member = member.clone();
-                propose(node, Order::Break { member, detail }).await?;
+                propose(node, AuditStoreCommand::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
             let written = written.inspect_err(|_| copy::compare_soon(node, &stores.current));
@@ -201,7 +201,7 @@ async fn write_once(store: &AuditStore, name: String, object: v1::AuditSegment) 
         return Ok(());
     }
     match store.get(&name).await? {
-        Found::Intact(stored) if stored.header == object.header => Ok(()),
+        SegmentRead::Intact(stored) if stored.header == object.header => Ok(()),
         _ => Err(format!("store {}: {name} exists with other content", store.name)),
     }
 }
@@ -259,7 +259,7 @@ pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
         all.filter(|(name, head)| committed.get(name) != Some(head)).collect();
     match advanced.is_empty() {
         true => Ok(()),
-        false => propose(node, Order::Heads(advanced)).await,
+        false => propose(node, AuditStoreCommand::Heads(advanced)).await,
     }
 }
 

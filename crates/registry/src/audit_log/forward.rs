@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use reeve_domain::audit::store::layout::{self, PartName};
 use reeve_domain::audit::store::search::{Event, POSTGRES};
-use reeve_domain::audit::store::{Order, Position, tenants};
+use reeve_domain::audit::store::{AuditStoreCommand, Position, tenants};
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, TenantId};
 use tokio::time::{Instant, sleep, timeout};
@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::chain::{self, Stores, StoresByRegion};
 use super::search::Chain;
-use super::store::Found;
+use super::store::SegmentRead;
 use super::{memory, propose, receiver, segment};
 use crate::config::Receiver;
 use crate::node::loops;
@@ -115,7 +115,7 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
     progress.position = next;
     progress.is_dirty |= events.iter().any(|event| !event.action.starts_with("audit."));
     if progress.is_dirty && progress.committed.elapsed() >= COMMIT_EVERY {
-        propose(node, Order::Forwarded(progress.position.clone())).await?;
+        propose(node, AuditStoreCommand::Forwarded(progress.position.clone())).await?;
         (progress.committed, progress.is_dirty) = (Instant::now(), false);
     }
     read.map(|()| events.len())
@@ -182,8 +182,8 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
     let object = layout::entry(member, entry);
     let (store, found) = stores.locate(&object).await?;
     let stored = match found {
-        Found::Intact(segment) => segment::head_of(entry, &segment),
-        Found::Missing | Found::Altered => None,
+        SegmentRead::Intact(segment) => segment::head_of(entry, &segment),
+        SegmentRead::Missing | SegmentRead::Altered => None,
     };
     let Some((head, header)) = stored else {
         return Ok(vec![unreadable(object)]);
@@ -192,15 +192,15 @@ async fn read_entry(stores: &Stores, member: &Name, entry: u64) -> Result<Vec<Ev
     for mut name in segment::part_names(member, &header, &head.hash) {
         let object = name.object();
         let mut found = store.get(&object).await?;
-        if matches!(found, Found::Missing) && name.tenant.is_some() {
+        if matches!(found, SegmentRead::Missing) && name.tenant.is_some() {
             name = PartName { tenant: None, ..name };
             found = store.get(&name.object()).await?;
         }
         match found {
-            Found::Intact(stored) => {
+            SegmentRead::Intact(stored) => {
                 events.extend(stored.parts.iter().flat_map(|part| segment::events(&name, part)))
             }
-            Found::Missing | Found::Altered => events.push(unreadable(object)),
+            SegmentRead::Missing | SegmentRead::Altered => events.push(unreadable(object)),
         }
     }
     Ok(events)

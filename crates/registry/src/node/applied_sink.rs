@@ -46,12 +46,12 @@ impl AppliedSink for ChangeSink {
         let flushed = self.archive.flush_durable();
         flushed.map_err(|error| match error.is_for_good() {
             true => NotDurable::Ever(error.into()),
-            false => NotDurable::Yet(error.into()),
+            false => NotDurable::Retryable(error.into()),
         })
     }
 
     fn timer(&self) -> LatencyObserver {
         let metrics = self.metrics.clone();
-        Arc::new(move |work, took| metrics.worked(work, took))
+        Arc::new(move |work, took| metrics.record_duration(work, took))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use reeve_domain::access::policy::{Order, Resource, approval};
+use reeve_domain::access::policy::{PolicyCommand, Resource, approval};
 use reeve_domain::access::role::Action;
 use reeve_domain::access::{database_login, identity};
 use reeve_domain::cluster::version;
@@ -42,7 +42,7 @@ pub(super) struct CheckedCall {
 
 /// Describes why a command needs a second person's approval.
 #[derive(Debug)]
-pub struct Need {
+pub struct ApprovalReason {
     pub policy: Arc<str>,
     /// Whether the command is the trial of a push. The other fields then describe the push. The trial needs the push's
     /// approval, but does not consume it.
@@ -72,7 +72,7 @@ pub struct Need {
     requester_since: Option<Stamp>,
 }
 
-impl Need {
+impl ApprovalReason {
     /// Computes the hash that identifies what is approved. The hash covers the request's fields. It also covers the
     /// request's effect in the current `State`: the affected tenants, the migration files, and any data that would be
     /// dropped.
@@ -95,13 +95,13 @@ impl Need {
         let actions = std::iter::once(&self.action).chain(&self.destructive);
         let parts: Vec<String> = actions.map(|action| in_words(action, target)).collect();
         let mut words = parts.join(", and so to ");
-        if let Command::Login(database_login::Order::Create(order)) = command {
+        if let Command::Login(database_login::LoginCommand::Create(order)) = command {
             words += &match order.duration_ms.div_ceil(60_000) {
                 minutes if minutes.is_multiple_of(60) => format!(" for {} h", minutes / 60),
                 minutes => format!(" for {minutes} min"),
             };
         }
-        if matches!(command, Command::Witness(record) if record.action == approval::READ_ERRORS) {
+        if matches!(command, Command::AuditOnly(record) if record.action == approval::READ_ERRORS) {
             words += " (only its errors, which may quote rows)";
         }
         if matches!(command, Command::DeleteTenant(order) if order.skip_backup) {
@@ -113,13 +113,13 @@ impl Need {
         }
         // Name the CDC stream's sink in the summary. The request's fields contain the sink too, but they are
         // truncated for the approver, and long masking rules could push the sink out of view.
-        if let Command::Cdc(cdc::Order::Create(spec)) = command {
+        if let Command::Cdc(cdc::CdcCommand::Create(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }
-        if let Command::Cdc(cdc::Order::Edit(order)) = command {
+        if let Command::Cdc(cdc::CdcCommand::Edit(order)) = command {
             words += &format!(" ({} then sends {})", order.spec.id, order.spec.summary());
         }
-        if let Command::Maintenance(maintenance::Order::Start(order)) = command {
+        if let Command::Maintenance(maintenance::MaintenanceCommand::Start(order)) = command {
             words += &match order.job.full {
                 true => format!(" ({}, which blocks the application)", order.job.summary()),
                 false => format!(" ({})", order.job.summary()),
@@ -166,7 +166,7 @@ impl Permit {
     /// Whether policies apply to this permit's command.
     pub fn is_governed(&self, state: &State) -> bool {
         let principal = self.caller.as_ref().and_then(|caller| state.principals.get(&**caller.id()));
-        !matches!(self.action, Action::Join | Action::KnowSelf)
+        !matches!(self.action, Action::Join | Action::UseOwnIdentity)
             && principal.is_some_and(|known| rules::governs(state, known))
     }
 
@@ -176,7 +176,7 @@ impl Permit {
         state: &State,
         rpc: Rpc,
         command: &Command,
-    ) -> Result<Option<Need>, Denied> {
+    ) -> Result<Option<ApprovalReason>, Denied> {
         self.policy_rev = state.policy_rev;
         (self.call, self.approval) = (None, None);
         let is_checked = |caller: &&Caller| {
@@ -277,7 +277,7 @@ fn evaluate(
     rpc: Rpc,
     command: &Command,
     tenant: Option<&TenantId>,
-) -> Result<Option<Need>, Denied> {
+) -> Result<Option<ApprovalReason>, Denied> {
     let Some(principal) = state.principals.get(&**caller.id()) else {
         return Err(Denied::Unknown(caller.id().to_string()));
     };
@@ -295,7 +295,7 @@ fn evaluate(
         scope: &scope,
         effects: &effects,
         permission: action(rpc),
-        seeing: visibility::seeing(principal.role),
+        visibility_action: visibility::visibility_action(principal.role),
         need: None,
         lifts_rule: false,
     };
@@ -312,10 +312,10 @@ fn evaluate(
         // `rollout exec` builds a template twice. A template holds no tenant's data, and can be built only until its
         // version is added. An older leader would insist on consuming the approval.
         need.keeps_approval = state.cluster.version >= version::RELEASE_0_5
-            && matches!(command, Command::Migration(migration::Order::BuildTemplate(_)));
+            && matches!(command, Command::Migration(migration::MigrationCommand::BuildTemplate(_)));
         need.requester_since = match state.identities.tokens.contains_key(&principal.id) {
             true => Some(principal.created),
-            false => principal.anew,
+            false => principal.reenrolled_at,
         };
     }
     // A push takes several calls, but needs only one approval.
@@ -328,10 +328,10 @@ fn evaluate(
                     return Ok(None);
                 }
             }
-            Command::Migration(migration::Order::TryPush(order)) => {
+            Command::Migration(migration::MigrationCommand::TryPush(order)) => {
                 let push = Command::PushSchema(order.push.clone());
                 if let Some(need) = evaluate(state, caller, rpc, &push, tenant)? {
-                    return Ok(Some(Need { is_for_trial: true, keeps_approval: true, ..need }));
+                    return Ok(Some(ApprovalReason { is_for_trial: true, keeps_approval: true, ..need }));
                 }
             }
             _ => {}
@@ -339,7 +339,7 @@ fn evaluate(
     }
     match tally.need {
         // Approving or rejecting a request never needs an approval itself.
-        _ if matches!(command, Command::Policy(Order::Decide(_))) => Ok(None),
+        _ if matches!(command, Command::Policy(PolicyCommand::Decide(_))) => Ok(None),
         Some(need) if need.resources.len() > RESOURCES_MAX => Err(Denied::Policy {
             message: format!(
                 "policy {} requires approval, but one request can cover at most {RESOURCES_MAX} kinds of tenant; \
@@ -369,19 +369,21 @@ struct Tally<'a> {
     effects: &'a Effects,
     permission: Action,
     /// The caller sees a tenant only if the policies allow this action on that tenant.
-    seeing: &'static str,
-    need: Option<Need>,
+    visibility_action: &'static str,
+    need: Option<ApprovalReason>,
     lifts_rule: bool,
 }
 
 impl Tally<'_> {
     fn check_all(&mut self, state: &State) -> Result<(), Denied> {
-        let (scope, effects, seeing) = (self.scope, self.effects, self.seeing);
+        let (scope, effects, visibility_action) = (self.scope, self.effects, self.visibility_action);
         let actions = std::iter::once(&effects.action).chain(&effects.implied);
         let actions: Vec<&str> = actions.copied().filter(|action| scope.restricts(action)).collect();
-        let must_see = effects.shows_tenants && scope.restricts(seeing);
+        let must_see = effects.shows_tenants && scope.restricts(visibility_action);
         for id in effects.tenants.iter().filter(|_| must_see || !actions.is_empty()) {
-            if must_see && let Some(policy) = visibility::policy_of(scope.decide_tenant(seeing, state, id)) {
+            if must_see
+                && let Some(policy) = visibility::policy_of(scope.decide_tenant(visibility_action, state, id))
+            {
                 return Err(Denied::hidden_by(&policy));
             }
             for action in &actions {
@@ -452,7 +454,7 @@ impl Tally<'_> {
             Verdict::NeedsApproval(policy) => policy,
         };
         let (effects, permission) = (self.effects, self.permission);
-        let need = self.need.get_or_insert_with(|| Need {
+        let need = self.need.get_or_insert_with(|| ApprovalReason {
             policy,
             is_for_trial: false,
             keeps_approval: false,
@@ -469,7 +471,7 @@ impl Tally<'_> {
             lifts_rule: false,
             requester_since: None,
         });
-        need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
+        need.has_hidden |= visibility::refusing(self.scope, self.visibility_action, resource).is_some();
         need.slugs.insert(resource.slug.clone());
         need.resources.entry(self.scope.key(resource)).or_insert_with(|| resource.clone());
         Ok(())

@@ -75,18 +75,18 @@ pub fn read_caller(bytes: &[u8]) -> Result<Caller, Refusal> {
 /// Whether a permit matches this command's action and tenant.
 pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
     match command.describe().requirement {
-        Requirement::Founding | Requirement::Never => false,
-        Requirement::Pilot => permit.actor == Actor::Pilot,
+        Requirement::FirstNode | Requirement::Never => false,
+        Requirement::Controller => permit.actor == Actor::Controller,
         Requirement::Token => permit.action == Action::Join,
-        Requirement::Provider => permit.action == Action::Join || permit.actor == Actor::Pilot,
+        Requirement::Provider => permit.action == Action::Join || permit.actor == Actor::Controller,
         Requirement::Action(action, tenant) => permit.action == action && permit.tenant.as_ref() == tenant,
-        Requirement::PilotOr(action, tenant) => {
-            permit.actor == Actor::Pilot || (permit.action == action && permit.tenant.as_ref() == tenant)
+        Requirement::ControllerOr(action, tenant) => {
+            permit.actor == Actor::Controller || (permit.action == action && permit.tenant.as_ref() == tenant)
         }
         Requirement::ActionOrNode(action, node) => {
             let is_own = permit.caller.as_ref().is_some_and(|caller| is_node(caller, node));
             permit.tenant.is_none()
-                && (permit.action == action || (permit.action == Action::KnowSelf && is_own))
+                && (permit.action == action || (permit.action == Action::UseOwnIdentity && is_own))
         }
         Requirement::RootKeyOr(action) => {
             permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
@@ -94,7 +94,7 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::AnyNode => permit.caller.as_ref().is_some_and(|caller| caller.node().is_some()),
         Requirement::Agent(_) => permit.action == Action::ServeAsAgent,
         Requirement::Certificate => {
-            matches!(permit.action, Action::Join | Action::KnowSelf | Action::ServeAsAgent)
+            matches!(permit.action, Action::Join | Action::UseOwnIdentity | Action::ServeAsAgent)
         }
     }
 }
@@ -124,14 +124,14 @@ impl LeaderCheck {
             checked.map_err(|_| Refusal::PrincipalRevoked(id.clone()))?;
         }
         match (&entry.actor, requirement) {
-            // `Founder` needs no check here, because the state machine accepts it only before any principal exists.
-            (Actor::Founder, Requirement::Founding)
-            | (Actor::Pilot, Requirement::Pilot | Requirement::PilotOr(..)) => Ok(()),
+            // `FirstNode` needs no check here, because the state machine accepts it only before any principal exists.
+            (Actor::FirstNode, Requirement::FirstNode)
+            | (Actor::Controller, Requirement::Controller | Requirement::ControllerOr(..)) => Ok(()),
             (Actor::Joiner, Requirement::Token | Requirement::Certificate) => Ok(()),
-            (Actor::Joiner | Actor::Pilot, Requirement::Provider) => Ok(()),
+            (Actor::Joiner | Actor::Controller, Requirement::Provider) => Ok(()),
             (
                 Actor::Principal(id),
-                Requirement::Action(action, tenant) | Requirement::PilotOr(action, tenant),
+                Requirement::Action(action, tenant) | Requirement::ControllerOr(action, tenant),
             ) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 decided(id, decide(state, &caller, action, tenant))
@@ -139,7 +139,7 @@ impl LeaderCheck {
             (Actor::Principal(id), Requirement::ActionOrNode(action, node)) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 let action = match is_node(&caller, node) {
-                    true => Action::KnowSelf,
+                    true => Action::UseOwnIdentity,
                     false => action,
                 };
                 decided(id, decide(state, &caller, action, None))
@@ -148,19 +148,19 @@ impl LeaderCheck {
                 let seen = unpack(id, proposal)?;
                 let caller = seen.caller()?;
                 let action = match seen.has_root_key && caller.node().is_some() {
-                    true => Action::KnowSelf,
+                    true => Action::UseOwnIdentity,
                     false => action.ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?,
                 };
                 decided(id, decide(state, &caller, action, None))
             }
             (Actor::Principal(id), Requirement::Certificate) => {
                 let caller = unpack(id, proposal)?.caller()?;
-                decided(id, decide(state, &caller, Action::KnowSelf, None))
+                decided(id, decide(state, &caller, Action::UseOwnIdentity, None))
             }
             (Actor::Principal(id), Requirement::AnyNode) => {
                 let caller = unpack(id, proposal)?.caller()?;
                 caller.node().ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?;
-                decided(id, decide(state, &caller, Action::KnowSelf, None))
+                decided(id, decide(state, &caller, Action::UseOwnIdentity, None))
             }
             (Actor::Principal(id), Requirement::Agent(name)) => {
                 let caller = unpack(id, proposal)?.caller()?;
@@ -176,8 +176,8 @@ impl LeaderCheck {
 
 fn check_policies(state: &State, id: &str, proposal: &ForwardedProposal) -> Result<(), Refusal> {
     let tenant = match proposal.entry.command.describe().requirement {
-        Requirement::Action(Action::KnowSelf, _) | Requirement::Certificate => return Ok(()),
-        Requirement::Action(_, tenant) | Requirement::PilotOr(_, tenant) => tenant,
+        Requirement::Action(Action::UseOwnIdentity, _) | Requirement::Certificate => return Ok(()),
+        Requirement::Action(_, tenant) | Requirement::ControllerOr(_, tenant) => tenant,
         _ => None,
     };
     let seen = unpack(id, proposal)?;

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use etcd_client::{Client, GetOptions, KvClient, PutOptions};
 use parking_lot::Mutex;
 use reeve_client::{Credentials, KeyRequest};
-use reeve_load::driver::{Load, drive};
-use reeve_load::tally::Tally;
+use reeve_load_generator::driver::{Load, drive};
+use reeve_load_generator::tally::Tally;
 use reeve_local::{free_ports, until};
 use reeve_pki::{Connector, ExpectedNode, Issuer, Kind, SpiffeId, Tuning, Usage, ca, channel, connector};
 use tempfile::TempDir;
@@ -77,7 +77,7 @@ impl Etcd {
             _dir: dir,
         };
         etcd.members.iter().try_for_each(Member::start)?;
-        etcd.wait_whole().await?;
+        etcd.wait_all_ready().await?;
         let mut client = etcd.clients(1).await?.remove(0);
         let value = registry.resolved().await?;
         for key in &etcd.keys {
@@ -134,7 +134,7 @@ impl Etcd {
     }
 
     /// Waits until every node answers and knows a leader.
-    pub async fn wait_whole(&self) -> Result<()> {
+    pub async fn wait_all_ready(&self) -> Result<()> {
         until("every etcd node", READY_TIMEOUT, async || {
             for member in &self.members {
                 member.ensure_running()?;

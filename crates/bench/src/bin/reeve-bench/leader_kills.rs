@@ -17,7 +17,7 @@ use reeve_bench::summary::{Row, Settings, Unit};
 use reeve_client::grpc::v1::resolver_service_client::ResolverServiceClient;
 use reeve_client::grpc::v1::tenant_service_client::TenantServiceClient;
 use reeve_client::v1::{Claim, ResolveRequest, UpdateTenantRequest};
-use reeve_load::write;
+use reeve_load_generator::write;
 use reeve_local::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -91,7 +91,7 @@ async fn of_etcd(etcd: &Etcd) -> Result<Duration> {
     writes.back().await?;
     let gap = writes.end()?;
     etcd.restart(killed)?;
-    etcd.wait_whole().await?;
+    etcd.wait_all_ready().await?;
     Ok(gap)
 }
 
@@ -107,7 +107,7 @@ async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Dur
     writes.back().await?;
     let gaps = (writes.end()?, reads.end()?);
     leader.start()?;
-    registry.wait_whole().await?;
+    registry.wait_all_ready().await?;
     Ok(gaps)
 }
 

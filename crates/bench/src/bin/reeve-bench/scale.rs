@@ -21,14 +21,14 @@ use reeve_client::v1::{
     claim,
 };
 use reeve_client::{grpc::Api, v1};
-use reeve_load::driver::Load;
-use reeve_load::tally::Tally;
-use reeve_load::target::Target;
-use reeve_load::{resolve, write};
+use reeve_load_generator::driver::Load;
+use reeve_load_generator::tally::Tally;
+use reeve_load_generator::target::Target;
+use reeve_load_generator::{resolve, write};
 use reeve_local::{Fleet, Node, fake_agent, http, tenants, until_precisely};
 
 use crate::plan::{CONNECTIONS, NODES, Plan};
-use crate::registry::{self, REGION, wait_whole};
+use crate::registry::{self, REGION, wait_all_ready};
 use crate::say;
 use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
@@ -159,11 +159,11 @@ fn resident(fleet: &Fleet) -> Result<f64> {
 /// Adds copies of a tenant to the first node. The other nodes then join and receive the first node's snapshot.
 pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     tenant_copies::add(fleet, from, to).await?;
-    wait_whole(fleet).await?;
+    wait_all_ready(fleet).await?;
     while fleet.can_grow() {
         let began = Instant::now();
         let id = fleet.add_node().await?.id();
-        wait_whole(fleet).await?;
+        wait_all_ready(fleet).await?;
         say(&format!("node {id} became a voter after {:.1} s", began.elapsed().as_secs_f64()));
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use reeve_domain::backup::wal_archive::wal_key_of;
 use reeve_domain::cluster::keys::Ring;
-use reeve_restore::{Request, SUPERUSER, Step, Target};
+use reeve_server_restore::{Request, SUPERUSER, Step, Target};
 use reeve_storage::backup::pgbackrest::config::{self, Bucket, Credentials};
 use reeve_storage::backup::pgbackrest::{GOOGLE_KEY_FILE, ROOT};
 use reeve_storage::store::{Location, Service};
@@ -188,18 +188,18 @@ async fn restore(
     let report = |step: Step| match step {
         Step::ArchiveRead => {
             if let Some(time) = &args.time {
-                session.say(&time.explain_for_archive());
+                session.print_note(&time.explain_for_archive());
             }
         }
-        Step::Restoring => session.say("restoring a base backup"),
-        Step::Replaying => session.say("replaying WAL"),
+        Step::Restoring => session.print_note("restoring a base backup"),
+        Step::Replaying => session.print_note("replaying WAL"),
         Step::RestoringAgain => {
-            session.say("the server's clock has jumped; restoring again, to a later position")
+            session.print_note("the server's clock has jumped; restoring again, to a later position")
         }
     };
     let server = target.restore(request, &report).await.map_err(not_restored)?;
     for warning in &server.warnings {
-        session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
+        session.print_warning(&format!("warning: {}", warning.replace(char::is_control, " ")));
     }
     let folder = target.folder().display();
     Ok(Restored {
@@ -214,8 +214,8 @@ async fn restore(
     })
 }
 
-fn not_restored(error: reeve_restore::Error) -> Failure {
-    use reeve_restore::Error;
+fn not_restored(error: reeve_server_restore::Error) -> Failure {
+    use reeve_server_restore::Error;
     let message = error.to_string();
     match error {
         Error::UnfitPath { bytes_max } => {

@@ -23,7 +23,7 @@ use crate::session::Session;
   reeve cdc create --channel ehr --to tls://bus.example:4222/ehr.changes --region vn --mask rules.toml
 
 An admin must have allowed the sink's host. An HTTP sink's signing secret is shown only once.
-If the group was created by release 0.2 or earlier, PostgreSQL must restart once before the first stream can run."
+Unless the group has wal_level = logical, PostgreSQL must restart once before the first stream can run."
 )]
 pub struct Create {
     /// The tenant's id or slug
@@ -72,7 +72,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     if args.trial.dry_run {
         let would = format!("a stream to {} would be created; its tables were not checked", stream.sink);
         stream.id.clear();
-        return dry_run::tell(session, would, Stream::from(stream));
+        return dry_run::print_result(session, would, Stream::from(stream));
     }
 
     let id = stream.id.clone();
@@ -89,7 +89,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     let members = waited?;
     let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
     for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
-        session.complain(&format!(
+        session.print_warning(&format!(
             "warning: nothing is sent from group {group} until its PostgreSQL has restarted with wal_level = logical. \
              The restart briefly disconnects all its tenants. Wait for the group's maintenance window if it has one, or run: \
              reeve group restart {group}"

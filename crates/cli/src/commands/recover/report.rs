@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_client::v1::Evacuation;
-use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_installer::machine::Machine;
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use super::source::Source;
 use crate::commands::group::evacuation;
 use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
 use crate::failure::Failure;
-use crate::output::{Page, Show, col, lines, pairs, rough, table, to_the_second, wide, wrap};
+use crate::output::{Page, Show, col, lines, pairs, rounded_duration, table, to_the_second, wide, wrap};
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -183,7 +183,7 @@ impl Show for Report {
         match self.rehearsal_ms {
             Some(took) => page.and(Page::sentences(format!(
                 "This was a rehearsal. It took {}, and changed nothing. The commands above are for a real recovery.",
-                rough(took)
+                rounded_duration(took)
             ))),
             None => page,
         }

@@ -31,7 +31,7 @@ pub async fn found(world: &SimCluster) -> bool {
     let founded = world
         .at(1, |consensus| async move {
             let initialized = consensus.initialize("simulated:1").await;
-            let order = entry(reeve_domain::Actor::Founder, Some("found"), founding("simulated:1"));
+            let order = entry(reeve_domain::Actor::FirstNode, Some("found"), founding("simulated:1"));
             initialized.is_ok() && consensus.propose(order, now() + FOUNDING).await.is_ok()
         })
         .await;
@@ -128,7 +128,7 @@ pub async fn enter_joint(world: &SimCluster) {
 
 /// Removes a node from State. Stops the node a while later, once the other nodes no longer need its vote.
 pub async fn remove(world: &SimCluster, node: Option<u64>) {
-    let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
+    let Some(node) = node.filter(|_| !world.are_removals_locked()) else {
         return;
     };
     if remove_node(world, node).await {

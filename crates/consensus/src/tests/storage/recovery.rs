@@ -51,7 +51,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
 
 /// The first entry of a log, which bootstraps the cluster.
 fn founded() -> types::Entry {
-    let found = Command::Found(BootstrapCluster {
+    let found = Command::Bootstrap(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: "root".into(),
@@ -66,7 +66,7 @@ fn founded() -> types::Entry {
         peer_address: "127.0.0.1:2".into(),
         version: reeve_domain::Versions::KNOWN.max,
     });
-    logged(0, Actor::Founder, 0, found)
+    logged(0, Actor::FirstNode, 0, found)
 }
 
 /// Entries that each create a region.
@@ -248,7 +248,7 @@ fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     assert!(Consensus::check_folder(folder.path(), "test", 3).is_err(), "the node must not start again");
     assert_eq!(taken().unwrap(), Some(50));
 
-    divergence::condemn(folder.path(), &fatal, DataDirFault::Strayed(50), "it diverged");
+    divergence::stop_permanently(folder.path(), &fatal, DataDirFault::Strayed(50), "it diverged");
     let refused = taken().unwrap_err().to_string();
     assert!(refused.contains("it diverged"), "{refused}");
     let by_a_program_of_before = r#"{"index":7,"hash":"00","why":"its State differs"}"#;

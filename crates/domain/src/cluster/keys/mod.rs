@@ -111,7 +111,7 @@ pub enum Purpose {
 /// The commands about keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum KeysCommand {
     Stage {
         purpose: Purpose,
         ring: Arc<Ring>,
@@ -167,39 +167,39 @@ impl Keys {
         held.filter(|held| ring.wal_keys().any(|number| number == *held)).unwrap_or_else(|| ring.wal_key())
     }
 
-    fn is_leaving(&self, id: &str) -> bool {
+    fn is_being_retired(&self, id: &str) -> bool {
         let has = |ring: &Option<Arc<Ring>>| ring.as_ref().map(|ring| ring.key(id).is_some());
         self.retired.contains_key(id) || (has(&self.ring), has(&self.pending)) == (Some(true), Some(false))
     }
 }
 
-impl Order {
+impl KeysCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let before = state.keys.clone();
         match self {
-            Order::Stage { ring, purpose } => {
+            KeysCommand::Stage { ring, purpose } => {
                 stage(state, ring)?;
                 if purpose == Purpose::Rotate {
                     crate::tenant::erasure::erase::note_resolved_alias(state);
                 }
             }
-            Order::ReportProvider { node, error } => {
+            KeysCommand::ReportProvider { node, error } => {
                 return provider_check::report(state, node, error).map(change_if);
             }
-            Order::Activate { generation } => activate(state, at, generation),
-            Order::Cancel => state.keys.pending = None,
-            Order::Rewrap(order) => {
-                return Ok(change_if(rewrap::apply(state, &order, state.revision.next())));
+            KeysCommand::Activate { generation } => activate(state, at, generation),
+            KeysCommand::Cancel => state.keys.pending = None,
+            KeysCommand::Rewrap(command) => {
+                return Ok(change_if(rewrap::apply(state, &command, state.revision.next())));
             }
-            Order::ReportNode { node, report } if state.nodes.contains_key(&node) => {
+            KeysCommand::ReportNode { node, report } if state.nodes.contains_key(&node) => {
                 state.keys.nodes.retain(|id, _| state.nodes.contains_key(id));
                 state.keys.nodes.insert(node, report);
             }
-            Order::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
-            Order::ReportStore { agent, store, generation, unreadable, error } => {
+            KeysCommand::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
+            KeysCommand::ReportStore { agent, store, generation, unreadable, error } => {
                 report_store(state, &agent, &store, generation, unreadable, error)
             }
-            Order::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
+            KeysCommand::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
         }
         Ok(change_if(state.keys != before))
     }
@@ -208,37 +208,37 @@ impl Order {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::ChangeCluster;
         match self {
-            Order::Stage { purpose, .. } => {
+            KeysCommand::Stage { purpose, .. } => {
                 let name = match purpose {
                     Purpose::Rotate => "key.rotate",
                     Purpose::Retire => "key.retire",
                     Purpose::Provider => "key.set_provider",
                     Purpose::Recovery => "key.set_recovery_key",
                 };
-                Description::new(RELEASE_0_2, name, Requirement::PilotOr(ChangeCluster, None), Effect::Plain)
+                Description::new(RELEASE_0_2, name, Requirement::ControllerOr(ChangeCluster, None), Effect::Plain)
             }
-            Order::Activate { generation } =>
-                Description::new(RELEASE_0_2, "key.activate", Requirement::Pilot, Effect::Plain)
+            KeysCommand::Activate { generation } =>
+                Description::new(RELEASE_0_2, "key.activate", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("generation {generation}")),
-            Order::Cancel =>
+            KeysCommand::Cancel =>
                 Description::new(RELEASE_0_2, "key.cancel", on_fleet(ChangeCluster), Effect::Plain),
-            Order::Rewrap(order) =>
-                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Pilot, Effect::Plain)
-                    .detail(move || format!("{} secrets", order.secrets.len())),
-            Order::ReportNode { node, report } => {
+            KeysCommand::Rewrap(command) =>
+                Description::new(RELEASE_0_2, "key.rewrap", Requirement::Controller, Effect::Plain)
+                    .detail(move || format!("{} secrets", command.secrets.len())),
+            KeysCommand::ReportNode { node, report } => {
                 let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
                 Description::new(RELEASE_0_2, "key.report_node", requirement, Effect::Plain)
                     .detail(move || format!("node {node} uses generation {}", report.active))
             }
-            Order::ReportStore { agent, store, error, .. } =>
+            KeysCommand::ReportStore { agent, store, error, .. } =>
                 Description::new(RELEASE_0_2, "key.report_store", Requirement::Agent(agent), Effect::Plain)
                     .detail(move || match error.is_empty() {
                         true => format!("store {store} is up to date"),
                         false => format!("store {store}: {error}"),
                     }),
-            Order::SetSchedule { .. } =>
+            KeysCommand::SetSchedule { .. } =>
                 Description::new(RELEASE_0_2, "key.schedule", on_fleet(ChangeCluster), Effect::Plain),
-            Order::ReportProvider { node, error } => {
+            KeysCommand::ReportProvider { node, error } => {
                 let requirement = Requirement::ActionOrNode(ChangeCluster, *node);
                 Description::new(RELEASE_0_3, "key.report_provider", requirement, Effect::Plain)
                     .detail(move || match error.is_empty() {
@@ -264,7 +264,7 @@ pub(crate) fn check(state: &State, command: &Command) -> Result<(), Refusal> {
         return Ok(());
     }
     let ids = envelopes::count(command);
-    match ids.keys().find(|id| state.keys.is_leaving(id)) {
+    match ids.keys().find(|id| state.keys.is_being_retired(id)) {
         Some(id) => Err(Refusal::Keys(format!(
             "key {id} was retired while this request was on its way; send it again"
         ))),

@@ -40,7 +40,7 @@ impl std::fmt::Display for RestoreDecision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestoreOutcome {
     /// The tenant or group was missing from the snapshot, and is restored from a record.
-    CameBack,
+    Recovered,
     /// The snapshot had an older version of the tenant or group.
     Updated,
     /// There is a conflict, which an operator must settle.
@@ -51,7 +51,7 @@ impl RestoreOutcome {
     /// The outcome as operators see it.
     pub fn as_str(self) -> &'static str {
         match self {
-            RestoreOutcome::CameBack => "came back",
+            RestoreOutcome::Recovered => "came back",
             RestoreOutcome::Updated => "updated",
             RestoreOutcome::Fenced => "fenced",
         }
@@ -86,7 +86,7 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(records.tenants()).collect();
     for id in ids {
         let subject_statements = records.on(&Subject::Tenant(id.clone()));
-        if matches!(subject_statements.first().map(|s| &s.said), Some(StatementBody::Gone(_)))
+        if matches!(subject_statements.first().map(|s| &s.body), Some(StatementBody::Gone(_)))
             && !state.tenants.contains_key(id)
         {
             gone.push(id.clone());
@@ -100,9 +100,9 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
 
 /// Counts the tenants in the snapshot that cannot be checked against the agents' records. Such a tenant has no record,
 /// and the agents of its group supplied no records at all.
-pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
+pub(super) fn without_records(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
-    let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
+    let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.body.subject()).collect();
     let is_unsaid = |tenant: &&std::sync::Arc<Tenant>| {
         let group = state.groups.get(&tenant.placement.group);
         !subjects.contains(&Subject::Tenant(tenant.id.clone()))
@@ -121,7 +121,7 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     let subject = Subject::Group(name.clone());
     let statements = records.on(&subject);
     let newest = statements.first()?;
-    let StatementBody::Group(hosting) = &newest.said else {
+    let StatementBody::Group(hosting) = &newest.body else {
         return None;
     };
     let known = state.groups.get(name);
@@ -172,7 +172,7 @@ fn tenant(
     let statements: Vec<&Statement> =
         statements.iter().copied().filter(|statements| !is_old(state, statements)).collect();
     let statements = statements.as_slice();
-    let hosted = match (&newest.said, known) {
+    let hosted = match (&newest.body, known) {
         (StatementBody::Hosts(hosted), _) => hosted,
         (_, Some(known)) => return gone(state, known, newest, statements),
         (_, None) => return None,
@@ -224,7 +224,7 @@ fn contradictions(
         other_revision,
     };
     for statement in &statements[1..] {
-        if let StatementBody::Hosts(other) = &statement.said
+        if let StatementBody::Hosts(other) = &statement.body
             && other.placement.group != here.group
             && other.placement.number >= here.number
         {
@@ -287,7 +287,7 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
     let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
-    let clash = ConflictCause::Unheard { agent: agent.clone(), revision };
+    let clash = ConflictCause::NoAgentRecord { agent: agent.clone(), revision };
     let mut draft = untouched(known, &[], clash);
     draft.end = known.operation.as_ref().map(|_| End::Stuck);
     Some(draft)
@@ -349,7 +349,7 @@ fn draft(
     let fate = match (clashes.is_empty(), known) {
         (false, _) => RestoreOutcome::Fenced,
         (true, true) => RestoreOutcome::Updated,
-        (true, false) => RestoreOutcome::CameBack,
+        (true, false) => RestoreOutcome::Recovered,
     };
     let sources = statements.iter().map(|s| (s.agent.clone(), s.revision)).collect();
     PlannedMerge { verdict: RestoreDecision { subject, name, fate, clashes, sources }, take, end: None }

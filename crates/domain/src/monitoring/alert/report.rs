@@ -89,9 +89,9 @@ impl ReportAlerts {
 
 /// Raises and resolves alerts. A repeated alert changes nothing, and a changed detail updates the open alert. An alert
 /// that has become worse is sent to the webhook again, and loses its acknowledgement.
-pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Change, Refusal> {
+pub fn report(state: &mut State, at: Stamp, command: ReportAlerts) -> Result<Change, Refusal> {
     let open = state.alerts.values().filter(|alert| alert.is_open()).count();
-    for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
+    for (field, got) in [("raised", open + command.raised.len()), ("resolved", command.resolved.len())] {
         if got > 2 * OPEN_MAX {
             let max = 2 * OPEN_MAX;
             // For `raised`, `got` is the number of open alerts plus the number of alerts that the report raises. For
@@ -100,17 +100,17 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
         }
     }
     let mut happened = false;
-    for id in order.resolved {
+    for id in command.resolved {
         let Some(mut alert) = state.alerts.get(&id).filter(|alert| alert.is_open()).cloned() else {
             continue;
         };
         alert.resolved = Some(at);
-        alert.turned = state.revision.next();
-        alert.modified = alert.turned;
+        alert.changed_at = state.revision.next();
+        alert.modified = alert.changed_at;
         state.alerts.insert(id, alert);
         happened = true;
     }
-    for raised in order.raised {
+    for raised in command.raised {
         happened |= raise(state, at, raised);
     }
     forget_oldest(state);
@@ -147,7 +147,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
                 tenant: raised.tenant,
                 details: raised.details,
                 modified,
-                turned: if is_worse { modified } else { open.turned },
+                changed_at: if is_worse { modified } else { open.changed_at },
                 acknowledged: open.acknowledged.clone().filter(|_| !is_worse),
                 ..open.clone()
             }
@@ -165,7 +165,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
             resolved: None,
             acknowledged: None,
             times: before.map_or(0, |before| before.times).saturating_add(1),
-            turned: modified,
+            changed_at: modified,
             modified,
         },
     };
@@ -186,9 +186,10 @@ fn has_new_tenant(open: &Alert, raised: &RaisedAlert) -> bool {
 /// Removes the oldest resolved alerts that exceed `RESOLVED_MAX`. An alert is kept while its resolution still has to
 /// be sent to the webhook.
 fn forget_oldest(state: &mut State) {
-    let delivered_through = state.alerts_told;
-    let may_leave =
-        |alert: &&Alert| delivered_through.is_none_or(|delivered_through| alert.turned <= delivered_through);
+    let delivered_through = state.alerts_delivered;
+    let may_leave = |alert: &&Alert| {
+        delivered_through.is_none_or(|delivered_through| alert.changed_at <= delivered_through)
+    };
     let over = |alert: &Alert| alert.resolved.map(|at| (at, alert.id.clone()));
     let known = state.alerts.values().filter(may_leave);
     let mut over: Vec<_> = known.filter_map(over).collect();
@@ -204,12 +205,12 @@ fn forget_oldest(state: &mut State) {
 /// The alerts whose last state change has not been delivered to the webhook, in the order of those changes. If nothing
 /// has ever been delivered, only open alerts are returned.
 pub fn undelivered(state: &State) -> Vec<&Alert> {
-    let is_pending = |alert: &&Alert| match state.alerts_told {
-        Some(delivered_through) => alert.turned > delivered_through,
+    let is_pending = |alert: &&Alert| match state.alerts_delivered {
+        Some(delivered_through) => alert.changed_at > delivered_through,
         None => alert.is_open(),
     };
     let mut pending: Vec<&Alert> = state.alerts.values().filter(is_pending).collect();
-    pending.sort_by_key(|alert| (alert.turned, &alert.id));
+    pending.sort_by_key(|alert| (alert.changed_at, &alert.id));
     pending
 }
 
@@ -221,14 +222,14 @@ pub struct MarkDelivered {
 }
 
 /// Advances the delivered revision. It never decreases, and may not exceed the current revision.
-pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change, Refusal> {
-    if order.through > state.revision {
-        let why = format!("is {}; the State is at {}", order.through, state.revision);
+pub fn mark_delivered(state: &mut State, command: MarkDelivered) -> Result<Change, Refusal> {
+    if command.through > state.revision {
+        let why = format!("is {}; the State is at {}", command.through, state.revision);
         return Err(Refusal::field("through", why));
     }
-    if state.alerts_told.is_some_and(|delivered_through| delivered_through >= order.through) {
+    if state.alerts_delivered.is_some_and(|delivered_through| delivered_through >= command.through) {
         return Ok(Change::none());
     }
-    state.alerts_told = Some(order.through);
+    state.alerts_delivered = Some(command.through);
     Ok(Change::of(AuditResource::Alerts))
 }

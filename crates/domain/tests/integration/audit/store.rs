@@ -6,7 +6,7 @@ use reeve_domain::audit::store::layout::PartName;
 use reeve_domain::audit::store::reports::{self, Report, Reports};
 use reeve_domain::audit::store::search::{Event, Filter, Hits, start_of};
 use reeve_domain::audit::store::tenants;
-use reeve_domain::audit::store::{MemberHead, Order, Position, UsedStore, choose};
+use reeve_domain::audit::store::{AuditStoreCommand, MemberHead, Position, UsedStore, choose};
 use reeve_domain::group::ReportMember;
 use reeve_domain::monitoring::alert_rules::{self, AlertEvaluation};
 use reeve_domain::{Command, Revision, Stamp, audit};
@@ -16,11 +16,11 @@ use crate::fixture::{TestCluster, name};
 
 fn heads(entry: u64) -> Command {
     let head = MemberHead { entry, chain_id: "c".repeat(32), sequence: entry, hash: [7; 32] };
-    Command::AuditStore(Order::Heads([(name("vn-1"), head)].into_iter().collect()))
+    Command::AuditStore(AuditStoreCommand::Heads([(name("vn-1"), head)].into_iter().collect()))
 }
 
 fn forwarded(revision: u64, entry: u64) -> Command {
-    Command::AuditStore(Order::Forwarded(Position {
+    Command::AuditStore(AuditStoreCommand::Forwarded(Position {
         revision: Revision(revision),
         entries: [(name("vn-1"), entry)].into_iter().collect(),
     }))
@@ -28,12 +28,12 @@ fn forwarded(revision: u64, entry: u64) -> Command {
 
 fn use_store(store: &str) -> Command {
     let (name, url) = (name(store), format!("file:///mnt/{store}"));
-    Command::AuditStore(Order::Use(UsedStore { name, url }))
+    Command::AuditStore(AuditStoreCommand::Use(UsedStore { name, url }))
 }
 
 fn broken() -> Command {
     let (member, detail) = (name("vn-1"), "segments 2 to 3 are missing".to_owned());
-    Command::AuditStore(Order::Break { member, detail })
+    Command::AuditStore(AuditStoreCommand::Break { member, detail })
 }
 
 /// Sample commands, each with the name of its golden file.
@@ -48,7 +48,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn add_to_log(world: &mut TestCluster) {
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
@@ -58,11 +58,11 @@ fn heads_and_positions_only_advance() {
     add_to_log(&mut world);
     let revision = world.state.revision;
     add_to_log(&mut world);
-    world.say(heads(4));
-    world.say(forwarded(2, 3));
+    world.propose(heads(4));
+    world.propose(forwarded(2, 3));
     assert_eq!(world.state.revision, revision);
-    world.say(heads(6));
-    world.say(forwarded(2, 6));
+    world.propose(heads(6));
+    world.propose(forwarded(2, 6));
     let known = &world.state.audit_store;
     assert_eq!(known.members[&name("vn-1")].entry, 6);
     assert_eq!((known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]), (3, 6));
@@ -78,7 +78,7 @@ fn the_configured_store_is_preferred_then_the_store_in_use_then_the_oldest_store
         |world: &TestCluster, setting| choose(&world.state, setting).map(|store| store.name.to_string());
     assert_eq!(chosen(&world, "").unwrap(), "vn");
     assert!(chosen(&world, "us").unwrap_err().contains("audit.store"));
-    world.say(use_store("eu"));
+    world.propose(use_store("eu"));
     assert_eq!([chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()], ["eu", "vn"]);
 }
 
@@ -110,7 +110,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(reports::CAPABILITY.to_owned());
-    world.say(Command::ReportMember(ReportMember { agent, facts }));
+    world.propose(Command::ReportMember(ReportMember { agent, facts }));
     world.now += 100_000;
     let now = Stamp(world.now);
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
@@ -143,7 +143,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
         assert_eq!(raised(&world, &reports, &["vn-1"]), expected);
     }
     assert_eq!(raised(&world, &Reports::default(), &[]), "", "a silent agent raises only AgentSilent");
-    world.say(broken());
+    world.propose(broken());
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
     let caveats =

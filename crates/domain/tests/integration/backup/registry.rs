@@ -16,9 +16,9 @@ fn chosen(world: &TestCluster) -> Vec<&str> {
 }
 
 fn allow(world: &mut TestCluster, store: &str, region: &str, may_hold: bool) {
-    let order =
+    let command =
         store::Add { registry_backups: Some(may_hold), pitr_days: None, ..folder_store(store, region) };
-    world.backup(Command::AddStore(order)).unwrap();
+    world.backup(Command::AddStore(command)).unwrap();
 }
 
 /// Whether `change` makes a backup due at once. Also checks that the change makes a backup due after an hour.
@@ -101,7 +101,7 @@ fn only_changes_that_a_recovery_needs_make_a_backup_due_at_once() {
     }
 
     assert!(!is_urgent(world, scheduled_backup));
-    assert!(!is_urgent(world, |world| drop(world.witness(&tenant(1)))));
+    assert!(!is_urgent(world, |world| drop(world.audit(&tenant(1)))));
     world.now += HOUR;
     assert!(!is_urgent(world, |world| archive(world, &[(1, HOUR)])), "an archive grows");
 }

@@ -33,7 +33,7 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
     world.mint(token, Role::Node, "node", None);
     let node =
         NodeAddresses { api: format!("127.0.0.1:740{port}"), peer: format!("127.0.0.1:741{port}"), known };
-    let order = RedeemToken {
+    let command = RedeemToken {
         id: TokenId::parse(token).unwrap(),
         secret_hash: [9; 32],
         csr_hash: [port; 32],
@@ -41,12 +41,12 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
         expect: JoinKind::Node,
         external: false,
     };
-    world.say_as(Actor::Joiner, Command::RedeemToken(order))
+    world.propose_as(Actor::Joiner, Command::RedeemToken(command))
 }
 
 fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
-    let order = RaiseVersion { to, known: known(of) };
-    world.say_as(Actor::Pilot, Command::RaiseVersion(order))
+    let command = RaiseVersion { to, known: known(of) };
+    world.propose_as(Actor::Controller, Command::RaiseVersion(command))
 }
 
 /// A running node has the tenants' hashes cached, but a node that has just restarted does not. Both nodes must still
@@ -57,7 +57,7 @@ fn a_restart_does_not_change_audit_records_either_before_or_after_a_version_rais
     world.state.cluster.version = version::OLDEST;
     world.create(1, "cho-ray", "vn", None);
     let rename = |world: &mut TestCluster, to: &str| {
-        let order = Update {
+        let command = Update {
             tenant: world.state.find_tenant("cho-ray").unwrap().id.clone(),
             etag: String::new(),
             display_name: Some(to.to_owned()),
@@ -65,7 +65,7 @@ fn a_restart_does_not_change_audit_records_either_before_or_after_a_version_rais
             settings: None,
             claims: None,
         };
-        let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(order));
+        let entry = world.entry(Actor::Principal(ADMIN.into()), None, Command::UpdateTenant(command));
         let stored = rmp_serde::to_vec_named(&world.state).unwrap();
         let restarted = apply(&mut rmp_serde::from_slice(&stored).unwrap(), &entry);
         assert!(restarted.record.is_some(), "{restarted:?}");
@@ -96,7 +96,7 @@ fn the_version_waits_for_every_node_and_rises_to_the_highest_common_version() {
     );
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 10, 11), (3, 8, 9)])),
-        wait(Reason::Apart { needed: 10, known: 9 })
+        wait(Reason::NoCommonVersion { needed: 10, known: 9 })
     );
     let versions = known(&[(1, 8, 9), (2, 8, 11), (3, 8, 10)]);
     assert_eq!(
@@ -158,7 +158,7 @@ fn a_command_of_a_later_version_changes_nothing() {
     let mut world = three();
     let command = configure("vn-1", "work_mem=8MB");
     let before = world.state.clone();
-    let refused = world.say(command.clone());
+    let refused = world.propose(command.clone());
     let why = refused.outcome.unwrap_err().to_string();
     assert!(
         why.contains("UpdateGroupConfig needs cluster version 9") && why.contains("upgrade all nodes"),
@@ -166,7 +166,7 @@ fn a_command_of_a_later_version_changes_nothing() {
     );
     assert_eq!(world.state, before);
     raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
-    assert!(world.say(command).outcome.is_ok());
+    assert!(world.propose(command).outcome.is_ok());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use reeve_domain::access::principal::JoinKind;
 use reeve_domain::backup;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
-use reeve_domain::group::encryption::{self, Folder, Order, Report, Status, Subject};
+use reeve_domain::group::encryption::{self, EncryptionCommand, Folder, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::monitoring::alert;
 use reeve_domain::relocation::{Command as Relocation, move_tenant};
@@ -21,11 +21,14 @@ fn report(data: Status, wal: Status) -> Report {
 }
 
 fn attest(member: &str, evidence: Option<&str>) -> Command {
-    Command::Encryption(Order::Attest { member: name(member), evidence: evidence.map(str::to_owned) })
+    Command::Encryption(EncryptionCommand::Attest {
+        member: name(member),
+        evidence: evidence.map(str::to_owned),
+    })
 }
 
 fn require(subject: Subject, required: bool, force: bool) -> Command {
-    Command::Encryption(Order::Require { subject, required, force })
+    Command::Encryption(EncryptionCommand::Require { subject, required, force })
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
@@ -47,7 +50,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn send(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
-    world.say(command).outcome.map(drop)
+    world.propose(command).outcome.map(drop)
 }
 
 fn detect(world: &mut TestCluster, agent: &str, data: Status, wal: Status) {
@@ -63,8 +66,8 @@ fn status(world: &TestCluster, group: &str) -> Status {
 }
 
 fn create(world: &mut TestCluster, number: u64, encrypted: bool) -> Result<String, Refusal> {
-    let order = Create { encrypted, ..world.order(number, &format!("new-{number}"), "vn", None) };
-    send(world, Command::CreateTenant(order))?;
+    let command = Create { encrypted, ..world.order(number, &format!("new-{number}"), "vn", None) };
+    send(world, Command::CreateTenant(command))?;
     Ok(world.state.tenants[&tenant(number)].placement.group.to_string())
 }
 
@@ -83,7 +86,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::NotChecked);
     detect(&mut world, "vn-1", Status::Encrypted, Status::NotEncrypted);
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
-    let record = world.say(attest("vn-1", Some("vol-1"))).record.unwrap();
+    let record = world.propose(attest("vn-1", Some("vol-1"))).record.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
     assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
@@ -92,7 +95,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
     detect(&mut world, "vn-1", Status::Encrypted, Status::Encrypted);
     assert_eq!(status(&world, "vn-1"), Status::Encrypted);
-    assert!(world.say(attest("vn-1", None)).record.is_none());
+    assert!(world.propose(attest("vn-1", None)).record.is_none());
     assert_refused(send(&mut world, attest("mars-1", Some("vol-1"))), "no group has a member");
 }
 

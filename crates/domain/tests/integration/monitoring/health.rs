@@ -11,7 +11,7 @@ use reeve_domain::monitoring::health::{
 use reeve_domain::monitoring::sequences::{Check, Usage};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_domain::tenant::readiness::{
-    Cause, ProbeOutcome, ReadinessChange, ReportReadiness, TURNED_MAX, delta,
+    CHANGES_MAX, Cause, ProbeOutcome, ReadinessChange, ReportReadiness, delta,
 };
 use reeve_domain::tenant::resolve;
 use reeve_domain::{Actor, Applied, Command, Epoch, Event, OperationId, Refusal, Stamp, TenantId};
@@ -42,10 +42,10 @@ fn tell_at(
     held: Epoch,
     tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<Applied> {
-    let order = delta(&world.state, &name(agent), held, tried)?;
+    let command = delta(&world.state, &name(agent), held, tried)?;
     world.now += 1;
     let actor = Actor::Principal(format!("spiffe://hospital/agent/{agent}"));
-    Some(world.say_as(actor, Command::ReportReadiness(order)))
+    Some(world.propose_as(actor, Command::ReportReadiness(command)))
 }
 
 fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
@@ -57,7 +57,8 @@ fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
 fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
     let mut world = TestCluster::hospital();
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), inside()), (tenant(2), inside())]).is_none());
-    let applied = tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())]);
+    let applied =
+        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused)), (tenant(2), inside())]);
     let applied = applied.expect("the readiness has changed");
     let events: Vec<_> = applied
         .events
@@ -67,14 +68,14 @@ fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
             _ => None,
         })
         .collect();
-    assert_eq!(events, [(tenant(1), Some(Cause::TurnedAway))]);
+    assert_eq!(events, [(tenant(1), Some(Cause::LoginRefused))]);
     let record = decode(&applied.record.unwrap().canonical).unwrap();
     assert_eq!(record.action, "tenant.readiness");
     assert_eq!(record.reason, format!("turned away: {}", tenant(1)));
     let since = unready(&world, 1).unwrap().1;
 
     assert!(
-        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(),
+        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused))]).is_none(),
         "nothing has changed"
     );
     tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::Full))]).unwrap();
@@ -87,7 +88,7 @@ fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
 
 #[test]
 fn the_audit_log_names_every_tenant_in_a_readiness_report() {
-    let turned = |serial: u64| ReadinessChange {
+    let change = |serial: u64| ReadinessChange {
         tenant: tenant(serial),
         cause: [None, Some(Cause::Full), Some(Cause::Schema)][serial as usize % 3],
         detail: "x".repeat(200),
@@ -95,7 +96,7 @@ fn the_audit_log_names_every_tenant_in_a_readiness_report() {
     let order = |many: usize| ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: (0..many as u64).map(turned).collect(),
+        changes: (0..many as u64).map(change).collect(),
     };
     let [a, b, c, d] = [0, 1, 2, 3].map(tenant);
     assert_eq!(order(4).summary(), format!("another schema version: {c}; full: {b}; ready: {a}, {d}"));
@@ -103,8 +104,8 @@ fn the_audit_log_names_every_tenant_in_a_readiness_report() {
         let ids = summary.split([' ', ',', ';']).filter(|word| TenantId::parse(word).is_ok());
         ids.collect::<BTreeSet<_>>().len()
     };
-    let all = order(TURNED_MAX).summary();
-    assert_eq!(named(&all), TURNED_MAX);
+    let all = order(CHANGES_MAX).summary();
+    assert_eq!(named(&all), CHANGES_MAX);
     assert!(!all.contains("more"), "{all}");
     // A very long summary is truncated, and ends with the number of tenants that it leaves out.
     let cut = order(5_000).summary();
@@ -132,8 +133,8 @@ fn a_tenant_is_not_ready_while_its_instance_has_a_later_epoch_than_the_registry(
     assert!(tell_at(&mut world, "vn-1", epoch, comes_in()).is_none());
     tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
     assert_eq!(unready(&world, 1).unwrap().0, Cause::Epoch);
-    world.say(Command::FenceGroup { group: name("vn-1") });
-    world.say(Command::UnfenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::UnfenceGroup { group: name("vn-1") });
     tell_at(&mut world, "vn-1", epoch.next(), comes_in()).unwrap();
     assert_eq!(unready(&world, 1), None);
 }
@@ -141,12 +142,12 @@ fn a_tenant_is_not_ready_while_its_instance_has_a_later_epoch_than_the_registry(
 #[test]
 fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     let mut world = TestCluster::hospital();
-    let foreign = vec![(tenant(3), not(Cause::TurnedAway)), (tenant(9), not(Cause::Full))];
+    let foreign = vec![(tenant(3), not(Cause::LoginRefused)), (tenant(9), not(Cause::Full))];
     assert!(tell(&mut world, "vn-1", foreign).is_none());
     let order = |epoch, serial| ReportReadiness {
         agent: name("vn-1"),
         epoch,
-        turned: vec![ReadinessChange {
+        changes: vec![ReadinessChange {
             tenant: tenant(serial),
             cause: Some(Cause::Full),
             detail: "x".repeat(500),
@@ -154,23 +155,23 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
     };
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
-    let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
+    let applied = world.propose_as(actor(), Command::ReportReadiness(order(epoch, 3)));
     assert!(
         applied.outcome.is_ok() && applied.record.is_none(),
         "a report on another agent's tenant is ignored"
     );
     let late = order(epoch, 1);
-    world.say(Command::FenceGroup { group: name("vn-1") });
-    let applied = world.say_as(actor(), Command::ReportReadiness(late));
+    world.propose(Command::FenceGroup { group: name("vn-1") });
+    let applied = world.propose_as(actor(), Command::ReportReadiness(late));
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))), "{:?}", applied.outcome);
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let many = ReportReadiness {
-        turned: vec![order(epoch, 1).turned[0].clone(); TURNED_MAX + 1],
+        changes: vec![order(epoch, 1).changes[0].clone(); CHANGES_MAX + 1],
         ..order(epoch, 1)
     };
-    let applied = world.say_as(actor(), Command::ReportReadiness(many));
+    let applied = world.propose_as(actor(), Command::ReportReadiness(many));
     assert!(matches!(applied.outcome, Err(Refusal::BadField { .. })));
-    world.say_as(actor(), Command::ReportReadiness(order(epoch, 1))).outcome.unwrap();
+    world.propose_as(actor(), Command::ReportReadiness(order(epoch, 1))).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(1)].unready.as_ref().unwrap().detail.len(), 200);
 }
 
@@ -178,8 +179,8 @@ fn an_agent_reports_only_on_its_own_tenants_at_the_current_epoch() {
 fn reports_on_a_suspended_tenant_are_ignored() {
     let mut world = TestCluster::hospital();
     let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-    world.say(suspend);
-    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none());
+    world.propose(suspend);
+    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::LoginRefused))]).is_none());
 }
 
 fn liveness(world: &TestCluster) -> AgentLiveness {
@@ -294,7 +295,7 @@ fn each_problem_has_its_grade() {
     };
     type Change<'a> = &'a dyn Fn(&mut TestCluster, &mut DatabaseMeasurements);
     let cases: [(Change<'_>, (&str, Grade)); 13] = [
-        (&|w, _| drop(w.say(Command::FenceGroup { group: name("vn-1") })), ("serving", Grade::Bad)),
+        (&|w, _| drop(w.propose(Command::FenceGroup { group: name("vn-1") })), ("serving", Grade::Bad)),
         (&|w, _| drop(tell(w, "vn-1", vec![(tenant(1), not(Cause::Full))])), ("ready", Grade::Bad)),
         (&|_, v| v.tried = None, ("ready", Grade::Unknown)),
         (&|_, v| v.audited = None, ("isolated", Grade::Unknown)),
@@ -325,7 +326,7 @@ fn each_problem_has_its_grade() {
         (
             &|w, _| {
                 let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
-                w.say(suspend);
+                w.propose(suspend);
             },
             ("serving", Grade::Warning),
         ),
@@ -391,8 +392,8 @@ fn a_server_wide_problem_gives_each_tenant_a_bad_grade() {
             tenants: Vec::new(),
             details: Vec::new(),
         }];
-        let order = ReportAlerts { raised, resolved: Vec::new() };
-        reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
+        let command = ReportAlerts { raised, resolved: Vec::new() };
+        reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), command).unwrap();
         let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
         assert_eq!(found, [(condition, Grade::Bad)]);
     }

@@ -30,7 +30,7 @@ const LATE: u64 = 9;
 /// backup.
 fn restored() -> TestCluster {
     let mut world = lost();
-    world.state.leaps.push(RevisionBump { from: Revision(1), to: Revision(1) });
+    world.state.revision_bumps.push(RevisionBump { from: Revision(1), to: Revision(1) });
     world.state.cluster.version = RELEASE_0_4;
     world
 }
@@ -41,12 +41,12 @@ fn lose_empty_group(world: &mut TestCluster) {
     world.up("vn-3", true);
     let archived = report(world, "vn-3", &[(0, world.now)]);
     send(world, archived);
-    world.say(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
+    world.propose(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
 }
 
 /// Starts the recovery of vn-3, and returns the operations that then run.
 fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec<OperationId> {
-    let order = Start {
+    let command = Start {
         group: name("vn-3"),
         plan: Plan::Recover(Recovery { to: name(to), method, micros: None }),
         accept_differences: Accept::Nothing,
@@ -54,7 +54,7 @@ fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec
         options: None,
         measured_bytes: Default::default(),
     };
-    world.backup(Relocation::Evacuate(order)).unwrap();
+    world.backup(Relocation::Evacuate(command)).unwrap();
     advance(world)
 }
 
@@ -80,7 +80,7 @@ fn report_listing(world: &mut TestCluster, operation: &OperationId, databases: &
     };
     let result = Some(StepResult::ArchiveListed(listed));
     let report = Report { result, ..world.step_report(operation, Outcome::Done).unwrap() };
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
 }
 
 fn start_reclaim(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
@@ -182,14 +182,14 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
     let mut world = restored();
     list(&mut world, Method::Server, &[1, 2, LATE], &[]);
     finish(&mut world);
-    for goal in [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Audit] {
+    for goal in [Goal::AdoptDatabase, Goal::AddHbaRules, Goal::Audit] {
         let operation = start_reclaim(&mut world, LATE).unwrap();
         world.run_until(&operation, goal);
         world.cancel(&operation).outcome.unwrap();
         while let Some(report) = world.step_report(&operation, Outcome::Done) {
             let (step, direction) = world.op(&operation).open_step().unwrap();
-            assert_eq!((step.goal, direction), (Goal::OpenDoors, Direction::Undo));
-            world.say_report(report).outcome.unwrap();
+            assert_eq!((step.goal, direction), (Goal::AddHbaRules, Direction::Undo));
+            world.propose_report(report).outcome.unwrap();
         }
         assert_eq!(world.op(&operation).status, Status::Undone);
         assert!(!world.state.tenants.contains_key(&tenant(LATE)));
@@ -255,7 +255,7 @@ fn a_recovery_continues_if_the_archive_cannot_be_listed() {
     let [operation] = advance(&mut world).try_into().unwrap();
     world.run_until(&operation, Goal::ListArchive);
     let report = world.step_report(&operation, Outcome::Failed).unwrap();
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(finish(&mut world), ["cho-ray Archive Done"]);
     assert!(!unknown_databases::is_listed(current(&world)));
 }
@@ -326,17 +326,17 @@ fn a_tenant_that_was_being_created_is_recovered_if_its_database_is_complete() {
     for (target, marker_code, expected) in cases {
         let mut world = archiving();
         // Place the tenant on vn-1.
-        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: true }).outcome.unwrap();
+        world.propose(Command::CordonGroup { group: name("vn-2"), cordoned: true }).outcome.unwrap();
         world.create(LATE, "late", "vn", None).outcome.unwrap();
-        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: false }).outcome.unwrap();
+        world.propose(Command::CordonGroup { group: name("vn-2"), cordoned: false }).outcome.unwrap();
         let mut pinned = world.state.tenant(&tenant(LATE)).unwrap().clone();
         pinned.schema.target = target;
         world.state.tenants.insert(tenant(LATE), pinned.into());
         let archived = report(&world, "vn-1", &[(0, world.now)]);
         send(&mut world, archived);
-        world.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
+        world.propose(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
         let from = world.state.revision.next();
-        world.state.leaps.push(RevisionBump { from, to: from });
+        world.state.revision_bumps.push(RevisionBump { from, to: from });
         world.state.cluster.version = RELEASE_0_4;
 
         let first = list(&mut world, Method::Server, &[1, 2, LATE], &[]);

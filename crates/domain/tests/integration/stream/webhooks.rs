@@ -15,7 +15,9 @@ use reeve_domain::relocation::{Command as Relocation, move_tenant};
 use reeve_domain::secret::Sealed;
 use reeve_domain::stream::webhook::delivery::{Delivery, Failing, Outcome, Progress};
 use reeve_domain::stream::webhook::event::{Data, EVENTS_MAX, Event, EventLog, EventType};
-use reeve_domain::stream::webhook::{ALERT_AFTER_MS, Order, Report, Spec, Update, WEBHOOKS_MAX, Webhook};
+use reeve_domain::stream::webhook::{
+    ALERT_AFTER_MS, Report, Spec, Update, WEBHOOKS_MAX, Webhook, WebhookCommand,
+};
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 
@@ -24,8 +26,8 @@ use crate::fixture::standbys::elect;
 use crate::fixture::{TestCluster, name, sealed};
 use crate::schema::migrations::fixture as migrations;
 
-fn create(hook: &str) -> Order {
-    Order::Create(Box::new(Spec {
+fn create(hook: &str) -> WebhookCommand {
+    WebhookCommand::Create(Box::new(Spec {
         name: name(hook),
         origin: "https://billing.example.com".into(),
         url: sealed("webhook/billing/url"),
@@ -41,17 +43,17 @@ fn create(hook: &str) -> Order {
     }))
 }
 
-fn hosts(add: &[&str], remove: &[&str]) -> Order {
+fn hosts(add: &[&str], remove: &[&str]) -> WebhookCommand {
     let owned = |rules: &[&str]| rules.iter().map(|rule| (*rule).to_owned()).collect();
-    Order::ChangeAllowedHosts { add: owned(add), remove: owned(remove) }
+    WebhookCommand::ChangeAllowedHosts { add: owned(add), remove: owned(remove) }
 }
 
-fn replay(since: u64) -> Order {
-    Order::Replay { name: name("billing"), since: Stamp(since) }
+fn replay(since: u64) -> WebhookCommand {
+    WebhookCommand::Replay { name: name("billing"), since: Stamp(since) }
 }
 
-fn failing_report(revision: Revision) -> Order {
-    Order::Report(Report {
+fn failing_report(revision: Revision) -> WebhookCommand {
+    WebhookCommand::Report(Report {
         name: name("billing"),
         revision,
         replays: 0,
@@ -69,22 +71,22 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let orders = [
         ("Webhook.ChangeAllowedHosts", hosts(&["billing.example.com"], &[])),
         ("Webhook.Create", create("billing")),
-        ("Webhook.Test", Order::Test(name("billing"))),
+        ("Webhook.Test", WebhookCommand::Test(name("billing"))),
         ("Webhook.Replay", replay(0)),
         ("Webhook.Report", failing_report(Revision(1))),
-        ("Webhook.Remove", Order::Remove(name("unknown"))),
+        ("Webhook.Remove", WebhookCommand::Remove(name("unknown"))),
     ];
-    orders.map(|(what, order)| (what, Command::Webhook(order))).into()
+    orders.map(|(what, command)| (what, Command::Webhook(command))).into()
 }
 
 pub fn add_to_log(world: &mut TestCluster) {
     for (_, command) in commands() {
-        world.say(command);
+        world.propose(command);
     }
 }
 
-fn say(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
-    world.say(Command::Webhook(order)).outcome.map(drop)
+fn say(world: &mut TestCluster, command: WebhookCommand) -> Result<(), Refusal> {
+    world.propose(Command::Webhook(command)).outcome.map(drop)
 }
 
 pub fn subscribed(mut world: TestCluster) -> TestCluster {
@@ -209,7 +211,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
     world.finish(&moved);
     let data = newest(&world);
     assert_eq!((data.previous_group, data.group), (Some(name("vn-1")), Some(name("vn-2"))));
-    world.say(Command::FenceGroup { group: name("vn-1") });
+    world.propose(Command::FenceGroup { group: name("vn-1") });
     let undone = world.start(recover).unwrap();
     world.fail_at(&undone, Goal::LoadDatabase, "BROKEN");
     assert_eq!(news(&world, seen), ["tenant.moved cho-ray"]);
@@ -249,21 +251,23 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert_refused(say(&mut world, hosts(&many, &[])), "at most 200");
     let mut world = subscribed(world);
-    assert!(world.say(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
+    assert!(world.propose(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
     assert_refused(say(&mut world, create("billing")), "exists already");
-    assert_refused(say(&mut world, Order::Test(name("erp"))), "no webhook erp");
+    assert_refused(say(&mut world, WebhookCommand::Test(name("erp"))), "no webhook erp");
 
     let bob = "spiffe://hospital/person/bob";
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let mut as_bob = |order| world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome;
-    for order in [Order::Test(name("billing")), Order::Remove(name("billing")), replay(0)] {
-        assert_refused(as_bob(order), "belongs to");
+    let mut as_bob =
+        |command| world.propose_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome;
+    for command in [WebhookCommand::Test(name("billing")), WebhookCommand::Remove(name("billing")), replay(0)]
+    {
+        assert_refused(as_bob(command), "belongs to");
     }
     as_bob(create("erp")).unwrap();
-    as_bob(Order::Test(name("erp"))).unwrap();
+    as_bob(WebhookCommand::Test(name("erp"))).unwrap();
     let erp = world.state.webhooks.hooks[&name("erp")].clone();
     assert!(erp.principal(&world.state, Stamp(world.now)).is_ok());
-    world.say(Command::RevokePrincipal { principal: bob.into() });
+    world.propose(Command::RevokePrincipal { principal: bob.into() });
     assert!(erp.principal(&world.state, Stamp(world.now)).is_err());
     principal::admit(&mut world.state, Stamp(9_000), bob, Role::Operator, Scope::Fleet);
     assert!(erp.principal(&world.state, Stamp(9_000)).is_err());
@@ -274,7 +278,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     }
     assert_refused(say(&mut world, create("more")), "the limit");
     for hook in world.state.webhooks.hooks.clone().keys() {
-        say(&mut world, Order::Remove(hook.clone())).unwrap();
+        say(&mut world, WebhookCommand::Remove(hook.clone())).unwrap();
     }
     assert_eq!(world.state.webhooks, Default::default());
 }
@@ -297,7 +301,7 @@ fn reported_failures_raise_the_alert_and_a_report_from_before_a_replay_is_ignore
     world.suspend_and_resume(1);
     let report = failing_report(hook(&world).revision);
     say(&mut world, report.clone()).unwrap();
-    assert!(world.say(Command::Webhook(report.clone())).record.is_none());
+    assert!(world.propose(Command::Webhook(report.clone())).record.is_none());
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
     world.now += ALERT_AFTER_MS;
     assert_eq!(world.alerting(Kind::WebhookFailing), ["billing"]);
@@ -400,7 +404,7 @@ fn undelivered_events_that_drop_out_of_the_log_are_counted_and_raise_an_alert() 
         replays: 0,
         progress: delivery.progress,
     };
-    say(&mut world, Order::Report(report)).unwrap();
+    say(&mut world, WebhookCommand::Report(report)).unwrap();
     assert_eq!(world.alerting(Kind::WebhookFailing), ["billing"]);
     say(&mut world, replay(0)).unwrap();
     assert!(world.alerting(Kind::WebhookFailing).is_empty());
@@ -410,7 +414,7 @@ fn undelivered_events_that_drop_out_of_the_log_are_counted_and_raise_an_alert() 
 fn a_request_for_approval_is_announced_without_its_reason() {
     let mut world = subscribed(TestCluster::hospital());
     world.state.cluster.version = reeve_domain::cluster::version::RELEASE_0_3;
-    world.say(crate::access::approvals::request_in_words()).outcome.unwrap();
+    world.propose(crate::access::approvals::request_in_words()).outcome.unwrap();
     let (_, event) = world.state.webhooks.log.after(0).last().unwrap();
     assert_eq!(
         (event.event_type, event.data.summary.as_str()),
@@ -419,7 +423,7 @@ fn a_request_for_approval_is_announced_without_its_reason() {
     assert!(!format!("{event:?}").contains("ticket 7"));
 }
 
-fn edit(change: impl FnOnce(&mut Update)) -> Order {
+fn edit(change: impl FnOnce(&mut Update)) -> WebhookCommand {
     let mut update = Update {
         name: name("billing"),
         url: None,
@@ -436,14 +440,14 @@ fn edit(change: impl FnOnce(&mut Update)) -> Order {
         single_sign_on: false,
     };
     change(&mut update);
-    Order::Update(Box::new(update))
+    WebhookCommand::Update(Box::new(update))
 }
 
 fn url(origin: &str) -> Option<(String, Sealed)> {
     Some((origin.to_owned(), sealed("webhook/billing/url")))
 }
 
-fn edit_everything() -> Order {
+fn edit_everything() -> WebhookCommand {
     edit(|update| {
         update.url = url("https://billing.example.com");
         update.types = Some([EventType::ALL[0]].into());
@@ -456,7 +460,7 @@ fn edit_everything() -> Order {
 
 pub fn commands_of_0_3() -> Vec<(&'static str, Command)> {
     let mut with_credentials = create("billing");
-    if let Order::Create(spec) = &mut with_credentials {
+    if let WebhookCommand::Create(spec) = &mut with_credentials {
         spec.client_certificate = Some(sealed("webhook/billing/client-certificate"));
         spec.bearer_token = Some(sealed("webhook/billing/bearer-token"));
     }
@@ -495,17 +499,17 @@ fn an_edited_webhook_has_the_rights_of_the_principal_that_chose_its_url() {
     let mut world = subscribed(cluster());
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
     principal::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let as_bob = |world: &mut TestCluster, order| {
-        world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome
+    let as_bob = |world: &mut TestCluster, command| {
+        world.propose_as(Actor::Principal(bob.into()), Command::Webhook(command)).outcome
     };
     assert_refused(as_bob(&mut world, edit(|update| update.take_over = true)), "belongs to");
-    say(&mut world, Order::Remove(name("billing"))).unwrap();
+    say(&mut world, WebhookCommand::Remove(name("billing"))).unwrap();
     as_bob(&mut world, create("billing")).unwrap();
 
     say(&mut world, edit(|update| update.secret = Some(sealed("secret")))).unwrap();
     assert_refused(say(&mut world, edit_everything()), "--take-over");
     assert_eq!((hook(&world).creator.as_str(), hook(&world).spec.groups.len()), (bob, 1));
-    world.say(Command::RevokePrincipal { principal: bob.into() });
+    world.propose(Command::RevokePrincipal { principal: bob.into() });
     assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_err());
     say(&mut world, edit(|update| update.take_over = true)).unwrap();
     assert_eq!((&hook(&world).creator, hook(&world).spec.groups.len()), (&admin, 0));

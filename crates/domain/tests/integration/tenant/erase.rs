@@ -31,9 +31,9 @@ pub fn run(world: &mut TestCluster, number: u64) {
 
 /// The consequences of erasing a tenant, each as `kind: description`.
 pub fn consequences(world: &TestCluster, number: u64, family: &Family) -> Vec<String> {
-    let order =
+    let command =
         erase::Start { tenant: tenant(number), operation: world.next_operation(), confirm: String::new() };
-    let found = remains::consequences(&world.state, &order, family, Stamp(world.now));
+    let found = remains::consequences(&world.state, &command, family, Stamp(world.now));
     found.iter().map(|one| format!("{}: {}", one.kind.name(), one.description)).collect()
 }
 
@@ -126,7 +126,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
     send(&mut world, listed);
     world.state.backup_stores[&name("wal")].s3 = Some(store::S3::default());
     for group in ["vn-1", "vn-2", "eu-1"] {
-        world.say(Command::FenceGroup { group: name(group) });
+        world.propose(Command::FenceGroup { group: name(group) });
     }
     let order = |operation| {
         backup::Command::GiveUp(give_up::GiveUp {
@@ -138,7 +138,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
     };
     world.start(order).unwrap();
     assert_refused(start(&mut world, 1), "every group is fenced");
-    world.say(Command::UnfenceGroup { group: name("vn-2") });
+    world.propose(Command::UnfenceGroup { group: name("vn-2") });
     assert_eq!(
         consequences(&world, 1, &Family::default()),
         ["rows_remain: the tenant's rows stay in fenced group vn-1"]
@@ -173,7 +173,7 @@ fn the_receipt_lists_the_wal_archive_as_remaining_until_the_tenants_wal_is_repor
 
     // A registry that was restored from a backup does not know about WAL archives that began after that backup.
     let revision = world.state.revision;
-    world.state.leaps.push(RevisionBump { from: revision, to: revision });
+    world.state.revision_bumps.push(RevisionBump { from: revision, to: revision });
     for subject in ["WAL archive of group vn-1", "what a restore has forgotten"] {
         assert_eq!(fate(&world, 1, subject), Fate::NotChecked);
     }
@@ -203,7 +203,7 @@ fn statement_statistics_are_gone_only_if_the_agent_reports_that() {
     let again = start(&mut world, 1).unwrap();
     let mut cleared = world.step_report(&again, Outcome::Done).unwrap();
     cleared.result = Some(StepResult::StatementsCleared);
-    world.say_report(cleared).outcome.unwrap();
+    world.propose_report(cleared).outcome.unwrap();
     assert!(matches!(fate(&world, 1, "statement statistics on group vn-1"), Fate::Gone(Some(_))));
     assert_eq!(fate(&world, 1, "other statement texts"), Fate::NotChecked);
 }

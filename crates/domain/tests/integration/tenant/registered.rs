@@ -32,7 +32,7 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.extend([usage::CAPABILITY, database_settings::CAPABILITY].map(str::to_owned));
     facts.icu_locales = true;
-    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
+    world.propose(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// Tenant 1 has a backup, a locale, a time zone, limits, a backup policy and a pin.
@@ -124,8 +124,8 @@ fn an_undeleted_tenant_gets_everything_back() {
 fn nothing_new_is_stored_while_a_node_may_run_release_0_4() {
     let mut world = customised();
     world.state.cluster.version = RELEASE_0_4;
-    let said = record(&world.state, 1).said;
-    assert_eq!(said.clone().without_registered(), said);
+    let body = record(&world.state, 1).body;
+    assert_eq!(body.clone().without_registered(), body);
     run(&mut world, make_copy(1, 7, Point::Latest));
     assert_eq!(quota_of(&world.state, &tenant(7)), None);
     delete(&mut world);
@@ -146,7 +146,7 @@ fn a_quota_only_warns_on_a_group_that_cannot_block_and_that_is_a_consequence() {
     delete(&mut world);
     assert!(placement::consequences(&world.state, &undelete()).is_empty());
 
-    world.say(Command::CordonGroup { group: name("vn-1"), cordoned: true }).outcome.unwrap();
+    world.propose(Command::CordonGroup { group: name("vn-1"), cordoned: true }).outcome.unwrap();
     let found = placement::consequences(&world.state, &undelete());
     assert!(found[0].description.contains("its quota would only warn"), "{found:?}");
     world.backup(undelete()).unwrap();
@@ -169,7 +169,7 @@ fn a_known_tenant_that_is_reclaimed_keeps_what_the_registry_knew() {
     assert_eq!(world.state.tenants[&tenant(1)].connections_max, 80);
 
     let report = with_connections(&world, &operation);
-    world.say_report(report).outcome.unwrap();
+    world.propose_report(report).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(1)].connections_max, 200, "the database is the truth");
 }
 
@@ -189,15 +189,18 @@ fn agents_records_restore_what_changed_after_the_snapshot() {
     assert_restored(&early, &world.state);
 
     let reset = policy::Update { tenant: Some(tenant(1)), reset: true, ..Default::default() };
-    let require =
-        encryption::Order::Require { subject: Subject::Tenant(tenant(1)), required: true, force: true };
+    let require = encryption::EncryptionCommand::Require {
+        subject: Subject::Tenant(tenant(1)),
+        required: true,
+        force: true,
+    };
     for command in [
         Command::Backup(backup::Command::UpdatePolicy(reset)),
         Command::Backup(go_live(7, "copy")),
         Command::Encryption(require),
     ] {
         let snapshot = world.state.clone();
-        world.say(command).outcome.unwrap();
+        world.propose(command).outcome.unwrap();
         assert_restored(&snapshot, &world.state);
     }
 }
@@ -207,7 +210,7 @@ fn records_of_one_revision_from_agents_of_two_releases_do_not_conflict() {
     let (snapshot, world) = (cluster().state, customised());
     let full = record(&world.state, 1);
     let older =
-        Statement { agent: name("a-standby"), said: full.said.clone().without_registered(), ..full.clone() };
+        Statement { agent: name("a-standby"), body: full.body.clone().without_registered(), ..full.clone() };
     let (restored, _) = merged(&snapshot, vec![older, full]);
     assert!(restored.tenants[&tenant(1)].dispute.is_none());
     assert_eq!(quota_of(&restored, &tenant(1)), Some(QUOTA));

@@ -75,8 +75,8 @@ impl AlertService for AlertHandler {
         if state.alerts.get(&alert).is_some_and(|known| shown(&state, &call, &grant, known, None).is_none()) {
             return Err(convert::refusal(&Refusal::AlertNotFound(alert.to_string())));
         }
-        let order = Acknowledge { alert, note: parse::note(wire.note)?, undo: wire.undo };
-        let intent = Intent::new(Command::AcknowledgeAlert(order)).once(key);
+        let command = Acknowledge { alert, note: parse::note(wire.note)?, undo: wire.undo };
+        let intent = Intent::new(Command::AcknowledgeAlert(command)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::AcknowledgeAlertResponse { alert: Some(alert) }))
     }
@@ -87,8 +87,8 @@ impl AlertService for AlertHandler {
     ) -> Result<Response<v1::TestAlertResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = TestAlert { note: parse::note(wire.note)? };
-        let intent = Intent::new(Command::TestAlert(order)).once(key);
+        let command = TestAlert { note: parse::note(wire.note)? };
+        let intent = Intent::new(Command::TestAlert(command)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::TestAlertResponse { alert: Some(alert) }))
     }
@@ -107,7 +107,7 @@ impl AlertHandler {
         check(&state, call)?;
         let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Alert(id) = &answered.answer else {
-            return Err(status::odd_answer("an alert"));
+            return Err(status::unexpected_answer("an alert"));
         };
         let grant = check(&answered.state, call)?;
         let found =
@@ -156,7 +156,7 @@ fn shown(
     shown.tenant_id.clear();
     shown.tenant_slug.clear();
     shown.count = 0;
-    let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
+    let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.can_see(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
     shown.tenants.iter_mut().for_each(|tenant| tenant.message.clear());
     // If another principal acknowledged the alert, hide that principal's note and name. The note may mention a hidden

@@ -48,7 +48,7 @@ impl GroupService for GroupHandler {
         let intent = Intent::new(Command::CreateRegion(region)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Region(name) = &answered.answer else {
-            return Err(status::odd_answer("a region"));
+            return Err(status::unexpected_answer("a region"));
         };
         Ok(Response::new(v1::CreateRegionResponse {
             region: answered.state.regions.get(name).map(convert::region),
@@ -184,10 +184,10 @@ impl GroupService for GroupHandler {
     ) -> Result<Response<v1::UpdateGroupConfigResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
-        let name = order.group.clone();
+        let command = convert::config_update_from_wire(&wire, parse::reason(wire.reason.clone())?)?;
+        let name = command.group.clone();
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
+        let intent = Intent::new(Command::UpdateGroupConfig(command)).once(key);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateGroupConfigResponse {
             config: Some(convert::group_config(&answered.state, &name)),
@@ -250,7 +250,7 @@ impl GroupHandler {
     async fn changed(&self, answered: &ProposalOutcome) -> Result<Option<v1::Group>, Status> {
         match &answered.answer {
             Answer::Group(name) => Ok(self.shown(&answered.state, name).await),
-            _ => Err(status::odd_answer("a group")),
+            _ => Err(status::unexpected_answer("a group")),
         }
     }
 }

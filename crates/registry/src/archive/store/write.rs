@@ -80,7 +80,7 @@ impl Store {
             return self.know(known);
         }
         let firsts = records.filter(|(record, at)| self.audit.note(&record.shard, record.sequence, *at));
-        self.owe(PendingWrite {
+        self.defer(PendingWrite {
             at: now,
             records: changes.len(),
             shards: firsts.map(|(record, _)| record.shard.clone()).collect(),
@@ -95,7 +95,7 @@ impl Store {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
             self.reserve_space()?;
-            if Mutant::KnownBeforePages.is_planted() {
+            if Mutant::KnownBeforePages.is_injected() {
                 self.keep(&owed.known)?;
             }
             let mut written = INDEXED_BYTES;
@@ -165,18 +165,18 @@ impl Store {
         Ok(true)
     }
 
-    /// Extends the coverage to `revision`, and records any absent revisions as gaps. The revisions in `leaps` are not
-    /// gaps, because a restore skipped them and they never existed.
-    pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
+    /// Extends the coverage to `revision`, and records any absent revisions as gaps. The revisions in `revision_bumps`
+    /// are not gaps, because a restore skipped them and they never existed.
+    pub fn reach(&self, revision: u64, revision_bumps: &[(u64, u64)]) -> Result<(), ArchiveError> {
         let mut known = self.known.lock().clone();
-        let before = known.leaps.clone();
-        for (from, to) in leaps {
-            known.leaps.add(*from, *to);
+        let before = known.revision_bumps.clone();
+        for (from, to) in revision_bumps {
+            known.revision_bumps.add(*from, *to);
         }
-        if revision <= known.last && known.leaps == before {
+        if revision <= known.last && known.revision_bumps == before {
             return Ok(());
         }
-        known.leave_out_leaps();
+        known.exclude_revision_bumps();
         if revision > known.last {
             known.miss(known.last + 1, revision);
             known.last = revision;
@@ -198,11 +198,11 @@ impl Store {
 
     /// Replaces the coverage and stores it. If storing fails, the coverage stays in the backlog and is stored later.
     pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
-        self.owe(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
+        self.defer(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
         self.write_down(|_| true)
     }
 
-    fn owe(&self, owed: PendingWrite) {
+    fn defer(&self, owed: PendingWrite) {
         *self.known.lock() = owed.known.clone();
         self.backlog.lock().push(owed);
     }

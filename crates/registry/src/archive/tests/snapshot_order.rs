@@ -21,7 +21,7 @@ use crate::node::applied_sink::ChangeSink;
 use crate::telemetry::Metrics;
 use crate::watch::WatchHub;
 use reeve_consensus::mutant::Mutant;
-use reeve_consensus::mutant::simulated::PLANTED;
+use reeve_consensus::mutant::simulated::INJECTED;
 use reeve_consensus::test_support::StandaloneStateMachine;
 
 /// A node's archive and state machine, opened from a folder.
@@ -41,7 +41,7 @@ fn open(folder: &Path) -> (Archive, StandaloneStateMachine) {
 fn bootstrap_command() -> Command {
     let parts = Parts { kid: "k", version: 1, nonce: &[], aad: "", ciphertext: &[] };
     let key = Sealed::new(parts).unwrap();
-    Command::Found(BootstrapCluster {
+    Command::Bootstrap(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
         cluster_id: "c".into(),
         root_ca_pem: String::new(),
@@ -61,11 +61,11 @@ fn bootstrap_command() -> Command {
 async fn apply(machine: &mut StandaloneStateMachine, indexes: std::ops::Range<u64>) {
     for index in indexes {
         let (actor, command) = match index {
-            1 => (Actor::Founder, bootstrap_command()),
+            1 => (Actor::FirstNode, bootstrap_command()),
             _ => {
                 let region =
                     Region { name: Name::parse(&format!("r{index}")).unwrap(), display_name: String::new() };
-                (Actor::Pilot, Command::CreateRegion(region))
+                (Actor::Controller, Command::CreateRegion(region))
             }
         };
         let entry = Entry {
@@ -105,7 +105,7 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
 
     apply(&mut machine, 10..30).await;
     // The changes are in the store, but not yet synced to disk.
-    assert!(archive.is_whole());
+    assert!(archive.is_complete());
     machine.snapshot().await.unwrap();
     let revision = machine.state_reader()().revision;
     let after = match synced_upto(folder.path()) == revision {
@@ -131,9 +131,9 @@ async fn the_archive_is_flushed_before_a_snapshot_is_saved() {
 
 #[tokio::test]
 async fn the_mutant_that_snapshots_before_flushing_the_archive_is_caught() {
-    PLANTED.set(Some(Mutant::ArchiveBehind));
+    INJECTED.set(Some(Mutant::ArchiveBehind));
     let missing = missing_after_a_cut().await;
-    PLANTED.set(None);
+    INJECTED.set(None);
     let (_, to) = missing.expect("the mutant left no gap in the archive");
     assert!(to > Revision(10), "{to:?}");
 }

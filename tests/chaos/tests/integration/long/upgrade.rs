@@ -138,7 +138,7 @@ async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     }
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     fleet.nodes().iter().try_for_each(|node| node.start())?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     same_everywhere(&fleet).await?;
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
@@ -207,7 +207,7 @@ async fn check_catches_injected_bug_that_serves_stale_reads() -> Result<()> {
 /// version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()> {
-    let fleet = old().node_env("REEVE_MUTANT", "raise_alone").start().await?;
+    let fleet = old().node_env("REEVE_MUTANT", "raise_unchecked").start().await?;
     let (is_over, old_left) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(2)));
     let mut watching = watch(&fleet, &old_left, &is_over);
     change(&fleet, 1, NEW).await?;
@@ -260,7 +260,7 @@ async fn node_stops_at_an_unknown_command_and_continues_once_upgraded() -> Resul
 
     old.set_env(RELEASE, &NEW.to_string());
     old.start()?;
-    fleet.wait_whole().await?;
+    fleet.wait_all_ready().await?;
     raised(&fleet).await?;
     create_region(&old.api(), "next-in-time").await?;
     same_everywhere(&fleet).await?;

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use reeve_domain::audit::Verifier;
 use reeve_domain::cluster::agent_record::{
-    HostedTenant, NUMBER_MAX, Statement, StatementBody, Subject, of_group, of_tenant, says_the_same, state_to,
+    HostedTenant, NUMBER_MAX, Statement, StatementBody, Subject, has_same_record, of_group, of_tenant,
+    state_to,
 };
 use reeve_domain::cluster::registry_restore::{
     ConflictCause, Restore, RestoreOutcome, RestoredState, restore,
@@ -38,13 +39,13 @@ impl AgentStore {
             let placed = state.placed.get(&group.name).into_iter().flatten().cloned();
             let ids: BTreeSet<TenantId> = known.chain(placed).collect();
             let is_changed = |id: &&TenantId| match (self.seen.tenants.get(*id), state.tenants.get(*id)) {
-                (Some(seen), Some(now)) => !says_the_same(seen, now),
+                (Some(seen), Some(now)) => !has_same_record(seen, now),
                 _ => true,
             };
             bodies.extend(ids.iter().filter(is_changed).filter_map(|id| of_tenant(state, &group.name, id)));
             for body in bodies {
                 let statement = state_to(state, &group.primary, state.clock, body);
-                let key = (group.primary.to_string(), statement.said.subject());
+                let key = (group.primary.to_string(), statement.body.subject());
                 if self
                     .records
                     .get(&key)
@@ -63,11 +64,11 @@ impl AgentStore {
 }
 
 fn is_gone(statement: &Statement) -> bool {
-    matches!(statement.said, StatementBody::Gone(_))
+    matches!(statement.body, StatementBody::Gone(_))
 }
 
 fn order(statements: Vec<Statement>) -> Restore {
-    let ids = statements.iter().filter_map(|statement| match statement.said.subject() {
+    let ids = statements.iter().filter_map(|statement| match statement.body.subject() {
         Subject::Tenant(id) => Some(id),
         Subject::Group(_) => None,
     });
@@ -79,7 +80,7 @@ fn order(statements: Vec<Statement>) -> Restore {
         salt: [7; 16],
         reason: "from a copy".into(),
         audit_keys: ids.map(|id| (id.clone(), sealed(&format!("audit_key/{id}")))).collect(),
-        heard: statements,
+        agent_records: statements,
         seed: [9; 16],
     }
 }
@@ -103,7 +104,7 @@ fn serves(state: &State, domain: &str) -> bool {
 }
 
 fn say(world: &mut TestCluster, command: Command) -> reeve_domain::Applied {
-    world.say(command)
+    world.propose(command)
 }
 
 fn id(serial: u64) -> TenantId {
@@ -129,7 +130,7 @@ fn records_restore_missing_tenants_and_update_stale_ones() {
     kept.hear(&world.state);
 
     let (state, restored) = merged(&snapshot, kept.all());
-    assert_eq!(fate(&restored, 3), Some((RestoreOutcome::CameBack, vec![])));
+    assert_eq!(fate(&restored, 3), Some((RestoreOutcome::Recovered, vec![])));
     assert_eq!(fate(&restored, 2), Some((RestoreOutcome::Updated, vec![])));
     assert_eq!(fate(&restored, 1), None);
     for domain in ["cho-ray.example", "bach-mai.example", "hue.example"] {
@@ -157,7 +158,7 @@ fn records_older_than_the_snapshot_are_ignored() {
     kept.hear(&other.state);
     let mut forged = kept.all();
     for statement in &mut forged {
-        if let StatementBody::Hosts(hosted) = &mut statement.said {
+        if let StatementBody::Hosts(hosted) = &mut statement.body {
             hosted.placement.number = hosted.placement.number.next();
         }
     }
@@ -206,7 +207,7 @@ fn a_tenant_with_a_deletion_record_or_no_record_is_fenced_until_resumed_or_delet
         matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::Gone { .. }]))
     );
     assert!(
-        matches!(fate(&restored, 2), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::Unheard { .. }]))
+        matches!(fate(&restored, 2), Some((RestoreOutcome::Fenced, why)) if matches!(why[..], [ConflictCause::NoAgentRecord { .. }]))
     );
     assert!(!serves(&state, "cho-ray.example") && !serves(&state, "hue.example"));
 
@@ -259,11 +260,11 @@ fn a_tenant_is_fenced_if_its_records_conflict_or_show_two_hosts_or_an_older_plac
     let changed =
         |change: &dyn Fn(&mut Statement, &mut reeve_domain::cluster::agent_record::HostedTenant)| {
             let mut statement = vn.clone();
-            let StatementBody::Hosts(mut hosted) = statement.said.clone() else {
+            let StatementBody::Hosts(mut hosted) = statement.body.clone() else {
                 panic!("not a record of a hosted tenant")
             };
             change(&mut statement, &mut hosted);
-            statement.said = StatementBody::Hosts(hosted);
+            statement.body = StatementBody::Hosts(hosted);
             statement
         };
     let other = changed(&|statement, hosted| {
@@ -286,7 +287,7 @@ fn a_tenant_is_fenced_if_its_records_conflict_or_show_two_hosts_or_an_older_plac
         hosted.placement.number = hosted.placement.number.next();
     });
     let (_, restored) = merged(&snapshot, vec![vn.clone(), moved]);
-    assert_eq!(fate(&restored, 1), Some((RestoreOutcome::CameBack, vec![])));
+    assert_eq!(fate(&restored, 1), Some((RestoreOutcome::Recovered, vec![])));
     let older = changed(&|statement, hosted| {
         statement.revision = statement.revision.next();
         hosted.placement.number = PlacementNumber(0);
@@ -322,7 +323,7 @@ fn an_agent_gets_a_new_record_only_when_a_recorded_field_changes() {
         let mut now = was.clone();
         edit(&mut now);
         assert_ne!(now, was, "edit {at}");
-        assert_eq!(says_the_same(&was, &now), same, "edit {at}");
+        assert_eq!(has_same_record(&was, &now), same, "edit {at}");
         assert_eq!(
             HostedTenant::of(&world.state, &was) == HostedTenant::of(&world.state, &now),
             same,
@@ -405,8 +406,8 @@ proptest! {
 
         // Each tenant is at least as new as all of its records, or is fenced, or is known to be deleted.
         for statement in &statements {
-            let Subject::Tenant(id) = statement.said.subject() else { continue };
-            match (state.tenants.get(&id), &statement.said) {
+            let Subject::Tenant(id) = statement.body.subject() else { continue };
+            match (state.tenants.get(&id), &statement.body) {
                 (Some(tenant), StatementBody::Hosts(hosted)) => prop_assert!(
                     tenant.dispute.is_some()
                         || (tenant.placement.number > hosted.placement.number
@@ -489,28 +490,28 @@ fn numbers() -> [(&'static str, SetNumber); 6] {
             statement.at = Stamp(number);
             true
         }),
-        ("epoch", |statement, number| match &mut statement.said {
+        ("epoch", |statement, number| match &mut statement.body {
             StatementBody::Group(hosting) => {
                 hosting.group.epoch = Epoch(number);
                 true
             }
             _ => false,
         }),
-        ("placement number", |statement, number| match &mut statement.said {
+        ("placement number", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.placement.number = PlacementNumber(number);
                 true
             }
             _ => false,
         }),
-        ("credential's version", |statement, number| match &mut statement.said {
+        ("credential's version", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.credential.version = number;
                 true
             }
             _ => false,
         }),
-        ("time of creation", |statement, number| match &mut statement.said {
+        ("time of creation", |statement, number| match &mut statement.body {
             StatementBody::Hosts(hosted) => {
                 hosted.created = Stamp(number);
                 true
@@ -541,7 +542,7 @@ fn an_implausible_number_fails_the_restore_cleanly_and_the_error_names_the_recor
                 set(&mut statements[at], absurd);
                 let mut state = snapshot.clone();
                 let refused = restore(&mut state, snapshot.clock, order(statements.clone())).unwrap_err();
-                let subject = statements[at].said.subject().to_string();
+                let subject = statements[at].body.subject().to_string();
                 for expected in [what, &subject, "vn-1", &absurd.to_string()] {
                     assert!(refused.to_string().contains(expected), "{expected}: {refused}");
                 }

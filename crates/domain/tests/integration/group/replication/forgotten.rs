@@ -30,18 +30,18 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
     let mut world = TestCluster::with_regions(&["vn"]);
     assert_eq!(to_await(&world, Role::Stopped), [], "the registry was never restored");
     let (from, to) = (Revision(1), Revision(1));
-    world.state.leaps.push(RevisionBump { from, to });
+    world.state.revision_bumps.push(RevisionBump { from, to });
     assert_eq!(to_await(&world, Role::Primary), [], "the primary is running, so no member is awaited");
     assert_eq!(to_await(&world, Role::Stopped), [name("vn-2")]);
 
-    let order = Advance {
+    let command = Advance {
         group: name("vn-1"),
         planned_at: world.state.groups[&name("vn-1")].modified,
         transition: Transition::AwaitMembers([name("vn-2")].into()),
         unlogged_loss: None,
     };
     let (now, stopped) = (world.state.clock, seen(Role::Stopped));
-    advance(&mut world.state, now, order).unwrap();
+    advance(&mut world.state, now, command).unwrap();
     assert_eq!(to_await(&world, Role::Stopped), []);
     let decide = |world: &TestCluster| {
         let group = &world.state.groups[&name("vn-1")];
@@ -56,7 +56,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
         let replication = world.state.replication_of(group);
         assert!(data_loss::consequence(group, &replication, &stopped, &action).is_some());
     }
-    world.say(manage(remove)).outcome.unwrap();
+    world.propose(manage(remove)).outcome.unwrap();
     assert_eq!(decide(&world), Decision::Healthy);
     assert_eq!(to_await(&world, Role::Stopped), [], "vn-2 was removed, so it is no longer awaited");
 }

@@ -31,7 +31,7 @@ fn after_a_restore_no_standby_is_safe_until_the_primary_confirms_its_quorum() {
     let snapshot = TestCluster::hospital().with_standbys().state;
     let (state, restored) = merged(&snapshot, records(&snapshot, "vn-3"));
     assert!(is_safe(&snapshot) && !is_safe(&state));
-    assert_eq!((restored.verdicts.len(), restored.unsaid), (0, 1));
+    assert_eq!((restored.verdicts.len(), restored.without_records), (0, 1));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_restore_learns_of_a_failover_after_the_snapshot_from_the_agents_records() {
     let mut held = records(&world.state, "vn-1");
     world.advance(elect());
     world.promote();
-    world.say(manage(Action::RemoveMember(name("vn-1"))));
+    world.propose(manage(Action::RemoveMember(name("vn-1"))));
     held.extend(["vn-2", "vn-3"].map(|member| records(&world.state, member)).concat());
 
     for snapshot in [single, replicated] {

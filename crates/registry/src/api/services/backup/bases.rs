@@ -28,7 +28,7 @@ pub(super) async fn list(
     }
     let chosen = state.wal_archives.iter().filter(|(name, _)| group.as_ref().is_none_or(|one| one == *name));
     let archives = chosen.flat_map(|(_, archives)| archives.iter().rev());
-    let archives = archives.map(|one| convert::archive(state, one, &|id| grant.sees_id(id))).collect();
+    let archives = archives.map(|one| convert::archive(state, one, &|id| grant.can_see_id(id))).collect();
     Ok(v1::ListBaseBackupsResponse { archives, freshness: Some(reading.freshness) })
 }
 
@@ -38,15 +38,15 @@ pub(super) async fn request(
     ctx: &HandlerContext,
     call: &AdmittedCall,
     key: Key,
-    order: bases::Request,
+    command: bases::Request,
     validate_only: bool,
 ) -> Result<Option<v1::WalArchive>, Status> {
-    let group = order.group.clone();
+    let group = command.group.clone();
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let intent = super::intent(Command::RequestBaseJob(order), key);
+    let intent = super::intent(Command::RequestBaseJob(command), key);
     let state = ctx.propose_or_dry_run(call, permit, intent, validate_only).await?.state;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let newest = wal_archive::of(&state, &group).last();
-    let archive = newest.map(|archive| convert::archive(&state, archive, &|id| grant.sees_id(id)));
+    let archive = newest.map(|archive| convert::archive(&state, archive, &|id| grant.can_see_id(id)));
     Ok(archive)
 }

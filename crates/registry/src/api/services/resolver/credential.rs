@@ -32,7 +32,7 @@ enum PasswordChoice {
     InForce,
     /// The password of the tenant's other, inactive login. This password works only until the tenant's first
     /// credential rotation is complete.
-    Resting,
+    Inactive,
     /// The password that a running rotation will install. Only an agent may read it.
     Next(NextCredential),
 }
@@ -41,14 +41,14 @@ impl PasswordChoice {
     fn slot(&self, tenant: &Tenant) -> Slot {
         match self {
             PasswordChoice::InForce => tenant.credential.active,
-            PasswordChoice::Resting => tenant.credential.active.other(),
+            PasswordChoice::Inactive => tenant.credential.active.other(),
             PasswordChoice::Next(next) => next.slot,
         }
     }
 
     fn version(&self, tenant: &Tenant) -> u64 {
         match self {
-            PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.version,
+            PasswordChoice::InForce | PasswordChoice::Inactive => tenant.credential.version,
             PasswordChoice::Next(next) => next.version,
         }
     }
@@ -73,7 +73,7 @@ pub(super) async fn give(
     let permit = grant.permit(&reading.state, Some(&id))?;
     let command = match is_holder {
         true => Command::ReadCredential(CredentialRead { tenant: id.clone(), slot, version, instance }),
-        false => Command::Witness(AuditOnly {
+        false => Command::AuditOnly(AuditOnly {
             action: CREDENTIAL_READ.to_owned(),
             resource: AuditResource::Tenant(id.clone()),
             tenant: Some(id.clone()),
@@ -104,8 +104,8 @@ pub(super) async fn acknowledge(
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     lookup::tenant_by_id(&state, &grant, &id)?;
     let permit = grant.permit(&state, Some(&id))?;
-    let order = Acknowledge { tenant: id, version: wire.version, instance };
-    let intent = Intent::new(Command::AcknowledgeCredential(order));
+    let command = Acknowledge { tenant: id, version: wire.version, instance };
+    let intent = Intent::new(Command::AcknowledgeCredential(command));
     ctx.propose(call, permit, intent).await.map(drop)
 }
 
@@ -151,7 +151,7 @@ fn which(
     }
     Ok(match slot == active {
         true => PasswordChoice::InForce,
-        false => PasswordChoice::Resting,
+        false => PasswordChoice::Inactive,
     })
 }
 
@@ -173,12 +173,12 @@ fn open(
     let (slot, version) = (given.slot(tenant), given.version(tenant));
     let sealed = match given {
         PasswordChoice::Next(next) => &next.sealed,
-        PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
+        PasswordChoice::InForce | PasswordChoice::Inactive => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
         // The inactive login's password was encrypted with the previous version number in its AAD. A new tenant is
         // the exception: both of its passwords have version 1.
-        PasswordChoice::Resting => version.saturating_sub(1).max(1),
+        PasswordChoice::Inactive => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };
     // The AAD contains the tenant, the slot and the version, so decryption fails if the encrypted password was

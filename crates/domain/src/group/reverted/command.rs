@@ -19,11 +19,12 @@ use crate::values::Name;
 /// A command about a group's WAL position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub enum Order {
+pub enum RevertedCommand {
     /// Replaces the group's mark, which is the WAL position that its primary is known to have reached.
     Mark { group: Name, mark: Option<Mark> },
     /// The group's primary went back in time.
-    Found { group: Name, member: Name, finding: Finding },
+    #[serde(rename = "Found")]
+    Detected { group: Name, member: Name, finding: Finding },
     /// Clears the finding, because the primary is no longer behind its recorded position. Also replaces the group's
     /// mark.
     End { group: Name, mark: Option<Mark> },
@@ -38,10 +39,10 @@ pub enum Requested {
     FromHere,
 }
 
-impl Order {
+impl RevertedCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         match self {
-            Order::Mark { group, mark } => {
+            RevertedCommand::Mark { group, mark } => {
                 state.group(&group)?;
                 if record(state, &group).mark == mark {
                     return Ok(Change::none());
@@ -49,7 +50,7 @@ impl Order {
                 edit(state, &group, |record| record.mark = mark);
                 Ok(Change::of(AuditResource::WalPosition(group)))
             }
-            Order::Found { group, member, finding } => {
+            RevertedCommand::Detected { group, member, finding } => {
                 if state.group(&group)?.primary != member || super::finding(state, &group) == Some(&finding) {
                     return Ok(Change::none());
                 }
@@ -58,7 +59,7 @@ impl Order {
                 primary_opening::await_group(state, &group);
                 Ok(touch(state, &group))
             }
-            Order::End { group, mark } => {
+            RevertedCommand::End { group, mark } => {
                 if !state.is_reverted(&group) || !state.has_primary(&group) {
                     return Ok(Change::none());
                 }
@@ -68,7 +69,7 @@ impl Order {
                 operation::follow_primary(state, at, &group);
                 Ok(touch(state, &group))
             }
-            Order::Resume { group, requested, .. } => resume(state, at, &group, requested),
+            RevertedCommand::Resume { group, requested, .. } => resume(state, at, &group, requested),
         }
     }
 
@@ -77,16 +78,16 @@ impl Order {
         use crate::access::role::Action::ChangeGroup;
         let position = |mark: &Option<Mark>| mark.as_ref().map(|mark| mark.position.to_string()).unwrap_or_default();
         match self {
-            Order::Mark { mark, .. } =>
-                Description::new(RELEASE_0_4, "group.wal_position", Requirement::Pilot, Effect::Plain)
+            RevertedCommand::Mark { mark, .. } =>
+                Description::new(RELEASE_0_4, "group.wal_position", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
-            Order::Found { member, finding, .. } =>
-                Description::new(RELEASE_0_4, "group.reverted", Requirement::Pilot, Effect::Plain)
+            RevertedCommand::Detected { member, finding, .. } =>
+                Description::new(RELEASE_0_4, "group.reverted", Requirement::Controller, Effect::Plain)
                     .detail(move || format!("{member}: {finding}")),
-            Order::End { mark, .. } =>
-                Description::new(RELEASE_0_4, "group.reopen", Requirement::Pilot, Effect::Plain)
+            RevertedCommand::End { mark, .. } =>
+                Description::new(RELEASE_0_4, "group.reopen", Requirement::Controller, Effect::Plain)
                     .detail(move || position(mark)),
-            Order::Resume { group, requested, reason } =>
+            RevertedCommand::Resume { group, requested, reason } =>
                 Description::new(RELEASE_0_4, "group.resume_reverted", on_fleet(ChangeGroup), Effect::Group(group))
                     .implies(&["group.accept_data_loss"])
                     .detail(move || {

@@ -120,7 +120,7 @@ jobs:
         run: |
           source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$TAG
           cat >notes.md <<END
-          See the [changelog]($source/CHANGELOG.md), and how to [install]($source/docs/guides/install.md) or [upgrade]($source/docs/guides/upgrades.md).
+          See the [changelog]($source/CHANGELOG.md), and how to [install]($source/docs/start/install.md) or [upgrade]($source/docs/guides/upgrades.md).
 
           The container image is \`$IMAGE\`. Check downloads with \`sha256sum --check --ignore-missing SHA256SUMS\`.
           END

@@ -48,12 +48,15 @@ can_restore_now() {
 FIRST_STEPS = (
     Page("README.md", section="A five-minute tour"),
     Page(
-        "docs/quickstart.md",
-        # What `make dev SCHEMA=DIR` does.
+        "docs/start/try.md",
+        # What `make dev SCHEMA=DIR` does. In this fleet, cho-ray follows the example's channel.
         prepare=(
-            "migration 20260101000000_init 'CREATE TABLE orders (item text);' 'DROP TABLE orders;'",
+            "migration 20260101000000_init 'CREATE TABLE patient (name text);' 'DROP TABLE patient;'",
             "reeve schema push app prisma/migrations",
+            "reeve tenant create acme --region vn --channel app",
         ),
+        values={"cho-ray": "acme", "~/shop/": ""},
+        before={"schema push": "add_column 20260102000000 phone"},
     ),
     Page("docs/isolation.md"),
     Page("docs/start/alerts.md"),

@@ -75,7 +75,7 @@ impl Layout {
         }
         let owner = id("-u", user).zip(id("-g", user)).ok_or_else(|| {
             Failure::error(format!("{name} was not set up"), format!("there is no user {user}"))
-                .fix(format!("install the package {name}; see docs/guides/install.md"))
+                .fix(format!("install the package {name}; see docs/start/install.md"))
         })?;
         Ok(Layout {
             service,

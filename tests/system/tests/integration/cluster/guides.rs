@@ -55,9 +55,15 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     ensure!(after["leader_id"] != leader, "the leader did not transfer leadership when it stopped: {after}");
 
     operator.play("Add a node", &[("n2", "n4")]).await?;
-    operator.play("Replace a node", &[]).await?;
+    // These two sections show the packages' user and paths, but the test's nodes were set up by hand.
+    let by_hand = [
+        ("sudo rm -r /var/lib/reeve-registry/data", "rm -r reeve-hospital/n1"),
+        ("sudo -u reeve ", ""),
+        ("/etc/reeve/", "reeve-hospital/n2/"),
+    ];
+    operator.play("Replace a node", &by_hand).await?;
     ensure!(operator.voters().await? == [2, 3, 4].into(), "node 4 must replace node 1");
-    operator.play("Rejoin a damaged node", &[]).await?;
+    operator.play("Rejoin a damaged node", &by_hand).await?;
     ensure!(operator.voters().await? == [3, 4, 5].into(), "the node must rejoin with a new id");
     operator.play("Back up the registry", &[]).await?;
 

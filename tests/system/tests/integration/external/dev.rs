@@ -31,41 +31,43 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     let (port, escaped) = (server.postgres().port(), PASSWORD.replace('\\', r"\\").replace(':', r"\:"));
     user.write(".pgpass", &format!("localhost:{port}:*:admin:{escaped}\n"))?;
 
-    let lines = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/quickstart.md")).lines();
+    let lines = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/try.md")).lines();
     let commands = lines.filter(|line| line.starts_with("$ ") || line.starts_with("make "));
     let commands: Vec<&str> = commands.map(|line| line.trim_start_matches("$ ")).collect();
     let [
-        "make dev SCHEMA=~/shop/migrations",
+        "make dev SCHEMA=~/shop/prisma/migrations",
         path,
-        create,
+        list,
         tables,
         url,
-        "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/shop/migrations",
+        ..,
+        "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/shop/prisma/migrations ARGS='--tenants 1'",
     ] = commands[..]
     else {
         anyhow::bail!("the commands in the quickstart differ from the expected ones: {commands:?}");
     };
     ensure!(path.starts_with("export PATH="), "{path}");
-    let dev = user.start(&format!("--postgres postgres://admin@localhost:{port}/shop?schema=public"))?;
+    let dev =
+        user.start(&format!("--postgres postgres://admin@localhost:{port}/shop?schema=public --tenants 1"))?;
     expect(
         &dev.output(),
         &["billing, postgres, template1 (isolation warning F14)", "forwarder", "not used: schema"],
     )?;
-    user.run(create)?;
+    expect(&user.run(list)?, &["cho-ray"])?;
     expect(&user.run(tables)?, &["patient"])?;
     expect(&user.run(url)?, &["sslmode=verify-full"])?;
-    user.run(INSERT)?;
-    expect(&user.run(r#"psql "$(reeve url acme)" -At -c 'SELECT name FROM patient'"#)?, &["Lan"])?;
+    user.run(&INSERT.replace("acme", "cho-ray"))?;
+    expect(&user.run(r#"psql "$(reeve url cho-ray)" -At -c 'SELECT name FROM patient'"#)?, &["Lan"])?;
 
     // psql sends a cancel request on SIGINT.
     let cancelled =
-        user.run(r#"timeout -s INT 3 psql "$(reeve url acme)" -c 'SELECT pg_sleep(100)' || true"#)?;
+        user.run(r#"timeout -s INT 3 psql "$(reeve url cho-ray)" -c 'SELECT pg_sleep(100)' || true"#)?;
     expect(&cancelled, &["canceling statement due to user request"])?;
 
     // Create more objects that Ctrl-C must remove. A restore adds a second database and more roles, and a personal
     // login adds another role.
-    user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
-    expect(&user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?, &["Lan"])?;
+    user.run("reeve backup create cho-ray && reeve restore cho-ray --backup latest --confirm cho-ray")?;
+    expect(&user.run(&SELECT.replace("acme", "cho-ray --read-only --reason test"))?, &["Lan"])?;
     ensure!(before.is_subset(&server.objects().await?), "an object that existed before the run has changed");
 
     let output = dev.interrupt()?;

@@ -1,6 +1,5 @@
 //! Checks that the fixed limits in docs/reference/limits.md match the constants in the code.
 
-use reeve_convert as convert;
 use reeve_domain::backup::{self, policy, restore, store};
 use reeve_domain::machine::operation;
 use reeve_domain::monitoring::alert;
@@ -16,9 +15,9 @@ fn the_limits_page_states_the_fixed_limits() {
     let per_instance = rollout::PER_INSTANCE;
     #[rustfmt::skip]
     let expected = [
-        format!("| Changes that a watcher may lag | {} |", watch::QUEUE_MAX),
-        format!("| Changes kept for resuming watches | {} |", watch::WINDOW_MAX),
-        format!("password | {} per tenant, {} per identity |", credential::HOLDERS_MAX, credential::HOLDERS_PER_PRINCIPAL_MAX),
+        format!("| Changes that a watcher may lag | {},", watch::QUEUE_MAX),
+        format!("| Changes kept for resuming watches | {},", watch::WINDOW_MAX),
+        format!("password | {} per tenant, {} per identity.", credential::HOLDERS_MAX, credential::HOLDERS_PER_PRINCIPAL_MAX),
         format!("| Running operations | {} per server, {} per region", running.per_server, running.per_region),
         format!("| Queued operations | {} per tenant; {} in total", operation::QUEUED_PER_TENANT_MAX, operation::QUEUED_MAX),
         format!("plus {} urgent ones", operation::QUEUED_URGENT_MAX),
@@ -28,18 +27,16 @@ fn the_limits_page_states_the_fixed_limits() {
         format!("| Replaced databases of a tenant | {} |", restore::KEPT_MAX),
         format!("`--per-instance` | {}; {} to {} |", rollout::WAVES_MAX, per_instance.start(), per_instance.end()),
         format!("| Backups of a tenant | {} by its policy, {} in all |", policy::KEPT_BY_POLICY_MAX, backup::BACKUPS_MAX),
-        format!("health report | {} |", convert::TENANTS_MAX),
         format!("| Open alerts | {},", alert::OPEN_MAX),
-        format!("| Resolved alerts | {} |", alert::RESOLVED_MAX),
+        format!("| Resolved alerts | The last {} |", alert::RESOLVED_MAX),
         format!("| An alert's note | {} bytes", alert::NOTE_BYTES_MAX),
         format!("| Addresses of a PostgreSQL server | {} |", group::ENDPOINTS_MAX),
         format!("| Labels and settings of a tenant | {} each", tenant::LABELS_MAX),
-        format!("A group has at most {} [settings]", group::config::SETTINGS_MAX),
-        format!("one line of at most {} bytes", group::config::protected::VALUE_BYTES_MAX),
-        format!("compressed | {} MiB, in at most {} chunks", schema::STORED_BYTES_MAX >> 20, schema::STORED_CHUNKS_MAX),
-        format!("chunks of up to {} KiB |", schema::CHUNK_BYTES_MAX >> 10),
-        format!("| pushed channels | {} |", schema::CHANNELS_MAX),
-        format!("for each file) | {} MiB |", schema::LIST_BYTES_MAX >> 20),
+        format!("PostgreSQL settings | {},", group::config::SETTINGS_MAX),
+        format!("of {} bytes each |", group::config::protected::VALUE_BYTES_MAX),
+        format!("compressed | {} MiB |", schema::STORED_BYTES_MAX >> 20),
+        format!("| Channels | {} |", schema::CHANNELS_MAX),
+        format!("list of files | {} MiB |", schema::LIST_BYTES_MAX >> 20),
     ];
     let page = reeve_local::docs::read("reference/limits.md").unwrap();
     let missing: Vec<_> = expected.iter().filter(|text| !page.contains(*text)).collect();

@@ -148,9 +148,10 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
 /// Runs the guide's commands for an installation on several hosts. `ssh` is replaced with a shell function that enters
 /// a host's sandbox as root.
 fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
-    let guide = fs::read_to_string(repo("docs/guides/install.md"))?;
-    let block = guide.split("```sh\n").find(|block| block.starts_with("reeve cluster init"));
-    let commands = block.and_then(|block| block.split("```").next()).context("no commands")?;
+    let guide = fs::read_to_string(repo("docs/guides/manual-setup.md"))?;
+    let block = guide.split("```console\n").find(|block| block.starts_with("$ reeve cluster init"));
+    let commands =
+        block.and_then(|block| block.split("```").next()).context("no commands")?.replace("$ ", "");
     let count = commands.lines().filter(|line| line.starts_with("reeve ")).count();
     ensure!(count <= COMMANDS_MAX, "{count} commands");
 

@@ -7,6 +7,7 @@ use reeve_client::{JoinToken, v1};
 use reeve_domain::access::identity::profile::short_id;
 use serde::Serialize;
 
+use super::token_file;
 use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::Failure;
 use crate::files;
@@ -14,10 +15,10 @@ use crate::output::{Freshness, Page, Show, col, cut, lines, pairs, plain, table,
 use crate::session::Session;
 
 const CREATE_HELP: &str = "Examples:
-  reeve enrollment-token create --name portal
+  reeve enrollment-token create --name portal --out portal.token
   reeve enrollment-token create --name portal --oidc-issuer https://kubernetes.default.svc.cluster.local --oidc-subject system:serviceaccount:prod:portal --oidc-jwks-file jwks.json
 
-Give the token to every replica as REEVE_JOIN_TOKEN. The token works until it is revoked.
+Give the token to every replica as REEVE_JOIN_TOKEN or REEVE_JOIN_TOKEN_FILE. The token works until it is revoked.
 With --oidc-issuer, the token alone is not enough: a replica also needs the JWT in REEVE_OIDC_TOKEN_FILE.";
 
 #[derive(Debug, Args)]
@@ -63,6 +64,9 @@ struct Create {
     /// The CA of the issuer's HTTPS server, if it is not a public one (PEM)
     #[arg(long, requires = "oidc_issuer", conflicts_with = "oidc_jwks_file", value_name = "FILE")]
     oidc_ca_file: Option<PathBuf>,
+    /// File to write, readable only by its owner; standard output by default
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
     #[command(flatten)]
     trial: DryRunArgs,
 }
@@ -97,6 +101,9 @@ pub async fn run(args: EnrollmentTokenArgs, session: &Session) -> Result<(), Fai
 }
 
 async fn create(args: Create, session: &Session) -> Result<(), Failure> {
+    if let Some(file) = &args.out {
+        token_file::check(file)?;
+    }
     let read = |file: Option<&Path>| file.map_or(Ok(String::new()), files::read_text);
     let (jwks, ca_pem) = (read(args.oidc_jwks_file.as_deref())?, read(args.oidc_ca_file.as_deref())?);
     let role = match args.role {
@@ -119,14 +126,22 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let created = session.api()?.identities().create_enrollment_token(request).await?.into_inner();
     let details = Token::from(created.enrollment_token.unwrap_or_default());
     let (id, principal) = (details.id.clone(), details.principal_id.clone());
-    let result = NewToken { token: created.token, details };
     if args.trial.dry_run {
+        let result = NewToken { token: Some(created.token), file: None, details };
         return dry_run::print_result(session, format!("a token for {principal} would be created"), result);
     }
+    let token = match &args.out {
+        None => Some(created.token),
+        Some(file) => {
+            let fix = format!("run `reeve enrollment-token revoke {id}`, and create another token");
+            token_file::write(file, &created.token).map_err(|failure| failure.fix(fix))?;
+            None
+        }
+    };
     session.print_note(&format!(
         "token {id} can enroll {principal} until you revoke the token; the token is shown only once"
     ));
-    session.print(&result)
+    session.print(&NewToken { token, file: args.out, details })
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -192,14 +207,21 @@ impl From<v1::EnrollmentToken> for Token {
 
 #[derive(Serialize)]
 struct NewToken {
-    token: String,
+    /// Omitted if the token was written to a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<PathBuf>,
     #[serde(flatten)]
     details: Token,
 }
 
 impl Show for NewToken {
     fn page(&self) -> Page {
-        Page::from(self.token.as_str())
+        match &self.file {
+            Some(file) => file.display().to_string().into(),
+            None => Page::from(self.token.as_deref().unwrap_or_default()),
+        }
     }
 }
 

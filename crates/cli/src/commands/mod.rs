@@ -52,6 +52,7 @@ pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod tenant;
 pub(crate) mod token;
+mod token_file;
 pub(crate) mod top;
 pub(crate) mod url;
 pub(crate) mod version;

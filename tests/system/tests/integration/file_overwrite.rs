@@ -40,6 +40,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         ("debug bundle DIR/f", "f", true),
         ("isolation test --all --junit DIR/f", "f", true),
         ("cluster join-token --role service --name b --out DIR/f", "f", true),
+        ("enrollment-token create --name c --out DIR/f", "f", true),
         ("man DIR", "reeve-tenant.1", true),
         ("cluster snapshot save DIR/f", "f", false),
         ("service-file DIR/f", "f", false),

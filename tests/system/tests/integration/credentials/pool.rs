@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -23,12 +24,15 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     fleet.add_member("vn-1", "vn").await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let admin = Admin::of(&fleet)?;
-    let token = admin.json("enrollment-token create --name java", 0)?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("java.token");
+    let created = admin.json(&format!("enrollment-token create --name java --out {}", file.display()), 0)?;
+    ensure!(created["token"].is_null() && fs::metadata(&file)?.mode() & 0o777 == 0o600, "{created}");
     let pod = Pod {
         fleet: &fleet,
-        token: token["token"].as_str().context("no token")?.to_owned(),
+        token: fs::read_to_string(&file)?.trim().to_owned(),
         port: free_ports(1)?[0],
-        folder: tempfile::tempdir()?,
+        folder,
     };
     // Start `reeve pool` before any tenant exists.
     let mut pool = pod.start_pool(&[]).await?;

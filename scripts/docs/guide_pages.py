@@ -78,7 +78,7 @@ TENANT_IN_USE = (
             "reeve tenant export staging old.dump",
         ),
         # A dump stands for the old server. The system tests import from live servers.
-        values={"$OLD/ehr_cho_ray": "old.dump", "--region local": "--region vn --channel app"},
+        values={"$OLD/ehr_cho_ray": "old.dump --channel app", "create bach-mai": "create bach-mai --channel app"},
         left_out=("--databases", "psql $OLD"),
     ),
     Page(

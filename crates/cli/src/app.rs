@@ -411,10 +411,7 @@ mod tests {
         for odd in ["soon", "-1s", "200000000h"] {
             assert!(parse(&format!("reeve op wait op_1 --timeout={odd}")).is_err(), "{odd}");
         }
-        assert!(
-            parse("reeve cluster join-token --role agent --name vn-1").is_err(),
-            "an agent needs a region"
-        );
+        assert!(parse("reeve cluster join-token --role agent").is_err(), "an agent needs a name");
         assert!(parse("reeve cluster join-token --role node").is_ok());
         assert!(
             parse("reeve bench resolve --rate 0").is_err() && parse("reeve bench watch --rate 9").is_ok()

@@ -18,6 +18,7 @@ use tonic::{Code, Request, Status};
 
 use super::at_least_one;
 use super::latency_table::{Row, note, shown};
+use crate::commands::region;
 use crate::commands::tenant::default_channel;
 use crate::failure::Failure;
 use crate::output::{Page, Show, pairs};
@@ -37,8 +38,8 @@ const SCHEMA: [&str; 2] = ["migrate", "seed"];
 /// The options of `reeve bench onboard`.
 #[derive(Debug, Args)]
 pub struct OnboardArgs {
-    /// Home region of the tenants
-    #[arg(long, value_name = "REGION")]
+    /// Home region of the tenants. Optional if the cluster has only one region
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "REGION")]
     region: String,
     /// Schema channel of the tenants. The default is the only pushed channel
     #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
@@ -102,6 +103,9 @@ impl Show for Report {
 
 /// Creates the tenants, and then deletes them unless `--keep` is given.
 pub async fn run(mut plan: OnboardArgs, session: &Session) -> Result<Report, Failure> {
+    if plan.region.is_empty() {
+        plan.region = region::given_or_only(None, session).await?;
+    }
     if plan.channel.is_empty() {
         plan.channel = default_channel::for_new_tenant(session).await?;
     }

@@ -8,8 +8,8 @@ use reeve_client::v1;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};
+use crate::commands::{region, token_file};
 use crate::failure::Failure;
-use crate::files;
 use crate::output::{Page, Show, time};
 use crate::session::{Session, duration};
 
@@ -25,8 +25,8 @@ pub struct JoinToken {
     /// The name of the new identity; nodes are numbered automatically instead
     #[arg(long, required_if_eq_any([("role", "agent"), ("role", "service"), ("role", "operator"), ("role", "auditor"), ("role", "admin")]))]
     name: Option<String>,
-    /// For an agent: the region of its PostgreSQL server
-    #[arg(long, required_if_eq("role", "agent"), value_name = "REGION")]
+    /// For an agent: the region of its PostgreSQL server. Optional if the cluster has only one region
+    #[arg(long, value_name = "REGION")]
     region: Option<String>,
     /// For an agent: its group; by default a new group with the agent's name
     ///
@@ -96,19 +96,19 @@ impl Show for JoinTokenResult {
 
 pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
     if let Some(file) = &args.out {
-        let is_token =
-            |content: &[u8]| reeve_client::JoinToken::parse(String::from_utf8_lossy(content).trim()).is_ok();
-        files::ensure_replaceable(file, "a join token", is_token).map_err(|error| {
-            Failure::error(format!("{} was not written", file.display()), error.to_string())
-        })?;
+        token_file::check(file)?;
     }
+    let region = match args.role {
+        Role::Agent => region::given_or_only(args.region.as_deref(), session).await?,
+        _ => args.region.unwrap_or_default(),
+    };
     let name = args.name.filter(|_| args.role != Role::Node).unwrap_or_default();
     let group = args.group.clone().filter(|_| args.role == Role::Agent);
     let request = v1::CreateJoinTokenRequest {
         request_id: session.request_id(),
         role: v1::Role::from(args.role).into(),
         name,
-        region: args.region.unwrap_or_default(),
+        region,
         group: args.group.unwrap_or_default(),
         tenants: args.tenant,
         ttl: Some(prost_types::Duration {
@@ -139,9 +139,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
     let token = match &args.out {
         None => Some(made.token),
         Some(file) => {
-            files::write_secret(file, format!("{}\n", made.token)).map_err(|error| {
-                Failure::error(format!("{} was not written", file.display()), error.to_string())
-            })?;
+            token_file::write(file, &made.token)?;
             None
         }
     };

@@ -14,6 +14,7 @@ use reeve_installer::invite::{Invited, NewAgent, NewNode, TokenOptions};
 
 use super::external::ExternalArgs;
 use crate::args::dry_run::DryRunArgs;
+use crate::commands::region;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::time;
@@ -61,9 +62,9 @@ pub struct AgentArgs {
     /// The agent's name; by default the first part of the host name, or ip-10-0-0-1 for an IP address
     #[arg(long, value_parser = name)]
     name: Option<String>,
-    /// The region that the host is in
+    /// The region that the host is in. Optional if the cluster has only one region
     #[arg(long)]
-    region: String,
+    region: Option<String>,
     /// The agent's group; by default a group with the same name as the agent
     ///
     /// A group's first agent is its primary. In an external group, later agents are spares.
@@ -118,7 +119,7 @@ pub async fn run(invite: Invite, session: &Session) -> Result<(), Failure> {
     let options = TokenOptions { ttl: common.ttl, is_dry_run: common.trial.dry_run, request_id: &request_id };
     let Invited { invitation, expire_time, notes } = match &invite {
         Invite::Node(args) => node(args, session)?.invite(options, session).await?,
-        Invite::Agent(args) => agent(args)?.invite(options, session).await?,
+        Invite::Agent(args) => agent(args, session).await?.invite(options, session).await?,
     };
     if !matches!(invitation.role, Role::FirstNode { .. }) {
         session.print_note(&format!("usable once, until {}", time(expire_time)));
@@ -172,7 +173,7 @@ fn node(args: &NodeArgs, session: &Session) -> Result<NewNode, Failure> {
     })
 }
 
-fn agent(args: &AgentArgs) -> Result<NewAgent, Failure> {
+async fn agent(args: &AgentArgs, session: &Session) -> Result<NewAgent, Failure> {
     let common = &args.common;
     let name = args.name.clone().or_else(|| agent_name::of_host(&common.host).map(String::from)).ok_or_else(
         || {
@@ -184,7 +185,7 @@ fn agent(args: &AgentArgs) -> Result<NewAgent, Failure> {
         bin_dir: None,
         group: args.group.clone().unwrap_or_else(|| name.clone()),
         name,
-        region: args.region.clone(),
+        region: region::given_or_only(args.region.as_deref(), session).await?,
         host: common.host.clone(),
         bind: common.bind,
         port: args.port,

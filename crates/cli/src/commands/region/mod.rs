@@ -1,10 +1,12 @@
 //! `reeve region`: lists and creates regions.
 
+mod default;
 pub(crate) mod views;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 
+pub(crate) use self::default::given_or_only;
 use self::views::{Region as Shown, Regions};
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;

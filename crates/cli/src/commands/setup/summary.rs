@@ -66,10 +66,9 @@ impl Show for Summary {
                 self.root_key_file.display()
             ));
         }
-        page.and(format!(
+        page.and(
             "Next, push your migration folder and create a tenant:\n  reeve schema push app migrations\n  \
-             reeve tenant create acme --region {} --channel app",
-            self.region
-        ))
+             reeve tenant create acme --channel app",
+        )
     }
 }

@@ -12,6 +12,7 @@ use super::default_channel;
 use super::views::Tenant as Shown;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::PriorityArgs;
+use crate::commands::region;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
@@ -19,14 +20,14 @@ use crate::wait::{self, ExpectedOutcome, WaitArgs};
 /// Create a tenant and its database
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
+    after_help = "Examples:\n  reeve tenant create cho-ray --domain cho-ray.example --channel ehr\n  reeve tenant create charite --region eu --domain charite.example --header 'X-Tenant: charite' --no-wait\n  reeve tenant create bach-mai --region vn --channel ehr --dry-run"
 )]
 pub struct Create {
     /// The tenant's slug: a-z, 0-9 and '-', 1 to 40 characters
     pub slug: String,
-    /// Home region, where the tenant's data is stored
+    /// Home region, where the tenant's data is stored. Optional if the cluster has only one region
     #[arg(long, value_name = "REGION")]
-    region: String,
+    region: Option<String>,
     /// Other regions that may hold the tenant's data
     #[arg(long, value_delimiter = ',', value_name = "REGIONS")]
     allow_region: Vec<String>,
@@ -114,15 +115,16 @@ impl Create {
         self.label.push((name.to_owned(), value));
     }
 
-    /// Chooses the channel if `--channel` was not given.
-    pub async fn choose_channel(&mut self, session: &Session) -> Result<(), Failure> {
+    /// Chooses the region and the channel if their flags were not given.
+    pub async fn choose_defaults(&mut self, session: &Session) -> Result<(), Failure> {
+        self.region = Some(region::given_or_only(self.region.as_deref(), session).await?);
         if self.channel.is_none() {
             self.channel = Some(default_channel::for_new_tenant(session).await?);
         }
         Ok(())
     }
 
-    /// Empty if `--channel` was not given, until [`Create::choose_channel`] has run.
+    /// Empty if `--channel` was not given, until [`Create::choose_defaults`] has run.
     pub fn channel(&self) -> &str {
         self.channel.as_deref().unwrap_or_default()
     }
@@ -139,7 +141,7 @@ impl Create {
 }
 
 pub async fn run(mut args: Create, session: &Session) -> Result<(), Failure> {
-    args.choose_channel(session).await?;
+    args.choose_defaults(session).await?;
     let version = args.version(session).await?.unwrap_or(0);
     match start(&args, version, None, session).await? {
         Some(operation) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
@@ -195,14 +197,15 @@ pub(crate) fn order(
     schema_version: u32,
     request_id: String,
 ) -> Result<v1::CreateTenantRequest, Failure> {
-    let mut allowed = vec![args.region.clone()];
-    allowed.extend(args.allow_region.iter().filter(|region| **region != args.region).cloned());
+    let home = args.region.clone().unwrap_or_default();
+    let mut allowed = vec![home.clone()];
+    allowed.extend(args.allow_region.iter().filter(|region| **region != home).cloned());
     let class = v1::tenant::Class::from(args.class);
     Ok(v1::CreateTenantRequest {
         request_id,
         slug: args.slug.clone(),
         display_name: args.display_name.clone().unwrap_or_else(|| args.slug.clone()),
-        region_policy: Some(v1::RegionPolicy { home: args.region.clone(), allowed }),
+        region_policy: Some(v1::RegionPolicy { home, allowed }),
         class: class.into(),
         claims: claims(args)?,
         schema: Some(v1::SchemaPolicy {

@@ -242,6 +242,7 @@ async fn tenant_apply_validates_the_list_first_and_is_idempotent() -> Result<()>
     let fleet = fleet(1, schema.path()).await?;
     let lists = Lists { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };
     a_list_creates_tenants_once(&lists)?;
+    the_region_is_optional_until_there_are_two(&lists)?;
     one_bad_row_stops_everything(&lists)?;
     a_list_updates_tenants_and_swaps_their_domains(&lists)?;
     a_failed_tenant_does_not_stop_the_others(&lists)?;
@@ -271,6 +272,29 @@ fn a_list_creates_tenants_once(lists: &Lists) -> Result<()> {
     Ok(())
 }
 
+fn the_region_is_optional_until_there_are_two(lists: &Lists) -> Result<()> {
+    let admin = &lists.admin;
+    let create = "tenant create new --dry-run";
+    ensure!(admin.json(create, 0)?["home_region"] == "vn");
+    let apply = lists.command("new.csv", "slug,name\nnew,New\n")? + " --dry-run";
+    expect(admin, &apply, 0, &["region vn, channel ehr"])?;
+    let store = format!("backup store add {} --dry-run", lists.dir.path().display());
+    expect(admin, &store, 0, &["store vn would be added"])?;
+    let token = "cluster join-token --role agent --name db2 --dry-run";
+    expect(admin, token, 0, &["a token would be created"])?;
+    let invite = "host invite agent 127.0.0.1 --name db2 --allow 127.0.0.1 --dry-run";
+    expect(admin, invite, 0, &["would be invited"])?;
+    let import = "tenant import new --from /none.dump";
+    expect(admin, import, 2, &["cannot read /none.dump"])?;
+
+    // A region counts even before it has a group.
+    expect(admin, "region create eu", 0, &[])?;
+    for command in [create, apply.as_str(), store.as_str(), token, invite, import, "bench onboard"] {
+        expect(admin, command, 2, &["there are several: eu, vn", "--region"])?;
+    }
+    Ok(())
+}
+
 fn one_bad_row_stops_everything(lists: &Lists) -> Result<()> {
     let bad = "slug,region,channel,domains,connections,allow\n\
                fine,vn\na,mars\nb,vn,lab\nc,vn,,two.example\none,eu,,,,::1\nd,vn,,,5000\ne\nfine,vn\n";
@@ -282,7 +306,7 @@ fn one_bad_row_stops_everything(lists: &Lists) -> Result<()> {
         "row 6: region: one has \"vn\", not \"eu\"",
         "`reeve tenant allowlist`",
         "row 7: connections: must be 1 to 1000",
-        "row 8: a new tenant needs a region",
+        "row 8: a new tenant needs a region (there are several: eu, vn); fill it in, or pass --region",
         "row 9: slug fine is also in row 2",
     ];
     lists.apply("bad.csv", bad, 2, &problems)?;

@@ -12,6 +12,7 @@ pub(crate) use self::bucket::{Bucket, open, url_of};
 use self::check::{Added, MemberCheck, NOT_ADDED};
 use super::views;
 use crate::args::dry_run::{self, DryRunArgs};
+use crate::commands::region;
 use crate::failure::{Failure, refused};
 use crate::output::Freshness;
 use crate::session::Session;
@@ -28,16 +29,16 @@ pub enum Verb {
 /// Add a store for a region's backups, or change a store's keys and options
 #[derive(Debug, Default, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add gs://backups/vn --region vn --secret-key-file account.json\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier backups stay where they are. If the store is a folder, it must be mounted at the same path on every database host of the region. Both the agent and PostgreSQL's user must be able to write to it."
+    after_help = "Examples:\n  reeve backup store add /mnt/backups\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add gs://backups/vn --region vn --secret-key-file account.json\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier backups stay where they are. If the store is a folder, it must be mounted at the same path on every database host of the region. Both the agent and PostgreSQL's user must be able to write to it."
 )]
 pub struct Add {
     /// A folder, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix
     ///
     /// az:// needs AZURE_STORAGE_ACCOUNT. You can also give https://ACCOUNT.blob.core.windows.net/CONTAINER/prefix.
     url: String,
-    /// The region whose backups the store holds
+    /// The region whose backups the store holds. Optional if the cluster has only one region
     #[arg(long, value_name = "REGION")]
-    region: String,
+    region: Option<String>,
     /// The store's name; by default the region's name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -116,7 +117,7 @@ pub(crate) async fn add_with_defaults(
     bucket: Bucket,
     session: &Session,
 ) -> Result<(), Failure> {
-    add(Add { url, region: region.to_owned(), bucket, ..Add::default() }, session).await.map(drop)
+    add(Add { url, region: Some(region.to_owned()), bucket, ..Add::default() }, session).await.map(drop)
 }
 
 /// Parses a store's URL. Fails if the URL names a folder and the user also gave bucket options.
@@ -134,10 +135,11 @@ pub(crate) fn location_of(url: &str, bucket: &Bucket) -> Result<Location, Failur
 async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
     let url = url_of(&args.url)?;
     let location = location_of(&url, &args.bucket)?;
+    let region = region::given_or_only(args.region.as_deref(), session).await?;
     let mut request = v1::AddStoreRequest {
         request_id: session.request_id(),
         name: args.name.unwrap_or_default().to_ascii_lowercase(),
-        region: args.region,
+        region,
         url,
         pitr_days: args.pitr_days,
         copy_of: args.copy_of.unwrap_or_default().to_ascii_lowercase(),

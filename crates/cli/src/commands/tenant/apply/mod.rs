@@ -49,7 +49,7 @@ Nothing starts unless the whole file is valid. Run the command again to finish a
 pub struct Apply {
     /// A CSV or YAML file; - reads standard input
     file: PathBuf,
-    /// Home region for a new tenant if its row has no region
+    /// Home region for a new tenant if its row has no region. Optional if the cluster has only one region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
     /// Schema channel for a new tenant if its row has no channel. The default is the only pushed channel

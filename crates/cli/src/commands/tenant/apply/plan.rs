@@ -14,7 +14,7 @@ use super::entry::Entry;
 use super::problems::Problems;
 use crate::args::claim;
 use crate::commands::tenant::set::edit::{Edit, claims_of};
-use crate::commands::{group, schema, tenant};
+use crate::commands::{group, region, schema, tenant};
 use crate::failure::{Exit, Failure};
 use crate::output::plain;
 use crate::session::Session;
@@ -56,9 +56,11 @@ pub(super) async fn make(
     let (tenants, _) = tenant::list(session, "", State::Unspecified).await?;
     let by_slug: BTreeMap<&str, &v1::Tenant> = tenants.iter().map(|one| (one.slug.as_str(), one)).collect();
     let moving = moving_claims(&entries, &tenants, problems);
+    // A failure matters only to a new tenant whose row names no region.
+    let default_region = region::given_or_only(args.region.as_deref(), session).await;
     let checks = entries.into_iter().map(async |(position, entry)| {
         let existing = by_slug.get(entry.slug.as_str()).copied();
-        (position, step(session, args, position, entry, existing, &moving).await)
+        (position, step(session, args, &default_region, position, entry, existing, &moving).await)
     });
     let mut checks = stream::iter(checks).buffered(AT_ONCE);
     let mut steps = Vec::new();
@@ -103,6 +105,7 @@ fn moving_claims(
 async fn step(
     session: &Session,
     args: &Apply,
+    default_region: &Result<String, Failure>,
     position: Position,
     entry: Entry,
     existing: Option<&v1::Tenant>,
@@ -114,7 +117,7 @@ async fn step(
     trial.claims.retain(|claim| !moving.contains(claim));
     let (action, details, hands_over) = match existing {
         None => {
-            let request = create_request(session, args, &entry).await?;
+            let request = create_request(session, args, default_region, &entry).await?;
             let trial = v1::CreateTenantRequest {
                 request_id: reeve_client::request_id(),
                 claims: trial.claims.iter().map(convert::claim).collect(),
@@ -191,11 +194,17 @@ impl Entry {
 async fn create_request(
     session: &Session,
     args: &Apply,
+    default_region: &Result<String, Failure>,
     entry: &Entry,
 ) -> Result<v1::CreateTenantRequest, Failure> {
-    let home = entry.region.as_ref().or(args.region.as_ref());
-    let home =
-        home.ok_or_else(|| Failure::usage("a new tenant needs a region; fill it in, or pass --region", ""))?;
+    let home = match (&entry.region, default_region) {
+        (Some(home), _) | (None, Ok(home)) => home,
+        (None, Err(failure)) => {
+            let why = if failure.why.is_empty() { &failure.what } else { &failure.why };
+            let what = format!("a new tenant needs a region ({why}); fill it in, or pass --region");
+            return Err(Failure::usage(what, ""));
+        }
+    };
     let channel = entry.channel.as_deref().or(args.channel.as_deref());
     let channel = channel
         .ok_or_else(|| Failure::usage("a new tenant needs a channel; fill it in, or pass --channel", ""))?;

@@ -50,9 +50,8 @@ const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name
 /// Create tenants from a dump, or from live PostgreSQL databases
 #[derive(Clone, Debug, Args)]
 #[command(
-    override_usage = "reeve tenant import [OPTIONS] --from <FILE|URL> --region <REGION> <SLUG>\n       reeve tenant import [OPTIONS] --from <URL> --region <REGION> --databases <PATTERN>",
+    override_usage = "reeve tenant import [OPTIONS] --from <FILE|URL> <SLUG>\n       reeve tenant import [OPTIONS] --from <URL> --databases <PATTERN>",
     mut_arg("slug", |arg| optional_with(arg, &["databases", "list"], &["clean_up"])),
-    mut_arg("region", |arg| optional_with(arg, &[], &["clean_up", "go_back"])),
     mut_arg("databases", |arg| arg.conflicts_with_all(FOR_ONE)),
     mut_arg("list", |arg| arg.conflicts_with_all(FOR_ONE)),
     mut_arg("schema_version", |arg| arg.help(
@@ -61,7 +60,7 @@ const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name
     mut_arg("locale", |arg| arg.help(
         "ICU locale for sorting text, such as vi-VN, or C to sort by code point. The default is the dump's locale"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --region vn --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --region vn --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --region vn --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --region vn --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and the import fails if it takes writes meanwhile.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
+    after_help = "Examples:\n  reeve tenant import cho-ray --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and the import fails if it takes writes meanwhile.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
 )]
 pub struct Import {
     /// A dump file, - for standard input, or a postgresql:// URL
@@ -172,7 +171,7 @@ impl Import {
         if !self.finishing.migrate || !can_go_back {
             return Ok(());
         }
-        self.create.choose_channel(session).await?;
+        self.create.choose_defaults(session).await?;
         let versions = Versions(self.channel(session).await);
         let found = self.create.schema_version.as_deref().and_then(|text| versions.find(text).ok());
         if found.is_none_or(|found| (found.number as usize) < versions.0.versions.len()) {
@@ -187,7 +186,7 @@ impl Import {
 
     /// Imports a dump. Returns the operation if it is done, and `None` for a dry run or with `--no-wait`.
     async fn load(&mut self, session: &Session) -> Result<Option<v1::Operation>, Failure> {
-        self.create.choose_channel(session).await?;
+        self.create.choose_defaults(session).await?;
         let channel = self.channel(session).await;
         let source = writes::Source::scan(self, session).await;
         let (dump, order) = self.read(&channel, None, session).await?;

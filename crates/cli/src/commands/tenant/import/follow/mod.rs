@@ -63,7 +63,7 @@ pub(super) async fn run(import: &mut Import, session: &Session) -> Result<Option
     let address = Address::parse(&import.from)?;
     let origin = address.origin();
     signals.or(recover::wait_for_earlier(&import.create.slug, import.label(), &origin, session)).await?;
-    signals.or(import.create.choose_channel(session)).await?;
+    signals.or(import.create.choose_defaults(session)).await?;
     signals.or(check_order(import, session)).await?;
     let channel = import.channel(session).await;
     let foreign = signals.or(Box::pin(recover::open_source(import, &address, session))).await?;

@@ -37,7 +37,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         }
     }
     if !import.go_back && !import.following.clean_up {
-        import.create.choose_channel(session).await?;
+        import.create.choose_defaults(session).await?;
     }
 
     let (mut report, parts) = Report::start(&chosen, import.create.trial.dry_run, session);

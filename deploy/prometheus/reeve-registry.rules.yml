@@ -240,7 +240,7 @@ groups:
         annotations:
           summary: "The clock of node {{ $labels.peer }} of {{ $labels.job }} is wrong"
           description: "It differs by {{ $value | humanizeDuration }} from the median of the voters' clocks."
-          runbook_url: docs/runbooks/registry-node.md#a-wrong-clock
+          runbook_url: docs/runbooks/registry.md#a-wrong-clock
 
       - alert: RegistryDataDamaged
         expr: time() - reeve_data_damage_last_timestamp_seconds < 86400
@@ -249,7 +249,7 @@ groups:
         annotations:
           summary: "Damaged data was found on the disk of {{ $labels.instance }}"
           description: "Damage was found in its {{ $labels.part }} within the last day. The node's log names the file and offset."
-          runbook_url: docs/runbooks/registry-node.md#damaged-files
+          runbook_url: docs/runbooks/registry.md#damaged-files
 
       - alert: RegistryDiskFull
         expr: reeve_disk_full == 1
@@ -258,7 +258,7 @@ groups:
         annotations:
           summary: "The data disk of {{ $labels.instance }} is full"
           description: "The node serves reads but accepts no changes. If a majority of the nodes are full, all writes fail."
-          runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+          runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
 
       - alert: RegistryDiskLow
         expr: reeve_data_disk_free_bytes / reeve_data_disk_total_bytes < 0.15
@@ -268,7 +268,7 @@ groups:
         annotations:
           summary: "The data disk of {{ $labels.instance }} is filling up"
           description: "{{ $value | humanizePercentage }} is free."
-          runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+          runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
 
       - alert: RegistryDiskLow
         expr: reeve_data_disk_free_bytes / reeve_data_disk_total_bytes < 0.05
@@ -278,7 +278,7 @@ groups:
         annotations:
           summary: "The data disk of {{ $labels.instance }} is nearly full"
           description: "{{ $value | humanizePercentage }} is free. A node that cannot write its log stops."
-          runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+          runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
 
       - alert: RegistryDiskSlow
         expr: reeve_disk_slow == 1
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is too slow for a leader"
           description: "Log flushes take longer than disk.slow_flush_ms. Leadership moves to a node with a healthy disk, if there is one."
-          runbook_url: docs/runbooks/registry-slow.md#a-slow-disk
+          runbook_url: docs/runbooks/registry.md#a-slow-disk
 
       - alert: RegistryErrors
         expr: |
@@ -300,7 +300,7 @@ groups:
         annotations:
           summary: "Calls to {{ $labels.job }} fail"
           description: "{{ $value | humanizePercentage }} of all calls fail with a server error."
-          runbook_url: docs/runbooks/registry-slow.md#calls-fail
+          runbook_url: docs/runbooks/registry.md#calls-fail
 
       - alert: RegistryErrors
         expr: |
@@ -312,7 +312,7 @@ groups:
         annotations:
           summary: "Many calls to {{ $labels.job }} fail"
           description: "{{ $value | humanizePercentage }} of all calls fail with a server error."
-          runbook_url: docs/runbooks/registry-slow.md#calls-fail
+          runbook_url: docs/runbooks/registry.md#calls-fail
 
       - alert: RegistryInsufficientMembers
         expr: sum by (job) (up{job=~"reeve-registry.*"}) < (count by (job) (up{job=~"reeve-registry.*"}) + 1) / 2
@@ -322,7 +322,7 @@ groups:
         annotations:
           summary: "Most nodes of {{ $labels.job }} are down"
           description: "Nodes that still respond: {{ $value }}. That is less than a quorum."
-          runbook_url: docs/runbooks/registry-down.md#prometheus-cannot-reach-a-node
+          runbook_url: docs/runbooks/registry.md#prometheus-cannot-reach-a-node
 
       - alert: RegistryLeaderFlapping
         expr: max by (job) (increase(reeve_raft_leader_changes_total[15m])) >= 4
@@ -332,7 +332,7 @@ groups:
         annotations:
           summary: "The leader of {{ $labels.job }} keeps changing"
           description: "{{ $value | humanize }} leader changes in 15 minutes. Each delays writes by about a second."
-          runbook_url: docs/runbooks/registry-slow.md#the-leader-keeps-changing
+          runbook_url: docs/runbooks/registry.md#the-leader-keeps-changing
 
       - alert: RegistryLoopFailing
         expr: reeve_loop_failing == 1
@@ -341,7 +341,7 @@ groups:
         annotations:
           summary: "The loop {{ $labels.loop }} of {{ $labels.instance }} has crashed"
           description: "The node starts it again, but its work may not be done."
-          runbook_url: docs/runbooks/registry-node.md#a-background-loop-crashes
+          runbook_url: docs/runbooks/registry.md#a-background-loop-crashes
 
       - alert: RegistryNoLeader
         expr: max by (job) (reeve_raft_has_leader) == 0
@@ -351,7 +351,7 @@ groups:
         annotations:
           summary: "The registry {{ $labels.job }} has no leader"
           description: "No node has had a leader with a quorum for a minute. Writes fail, and tenants resolve from stale data for 15 minutes."
-          runbook_url: docs/runbooks/registry-down.md#no-leader
+          runbook_url: docs/runbooks/registry.md#no-leader
 
       - alert: RegistryNodeDown
         expr: up{job=~"reeve-registry.*"} == 0
@@ -361,7 +361,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.job }} is down"
           description: "It has not responded for three minutes. After exit status 70 it is not restarted automatically; its last log line says why."
-          runbook_url: docs/runbooks/registry-down.md#a-node-is-down
+          runbook_url: docs/runbooks/registry.md#a-node-is-down
 
       - alert: RegistryOneFailureFromOutage
         expr: |
@@ -374,7 +374,7 @@ groups:
         annotations:
           summary: "The registry {{ $labels.job }} is one failure from an outage"
           description: "{{ $value }} voters follow a leader, exactly a quorum: the next node that fails stops all writes."
-          runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+          runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
 
       - alert: RegistryPeerLagging
         expr: max by (job, peer) (reeve_raft_peer_lag_entries) > 1000
@@ -384,7 +384,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is falling behind"
           description: "It is {{ $value }} log entries behind the leader. It does not help to commit writes, and its reads are stale."
-          runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+          runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
 
       - alert: RegistrySlow
         expr: histogram_quantile(0.99, sum by (job, le) (rate(reeve_rpc_server_call_duration_seconds_bucket{rpc_method="reeve.v1.ResolverService/Resolve"}[5m]))) > 0.05
@@ -394,7 +394,7 @@ groups:
         annotations:
           summary: "Resolving at {{ $labels.job }} is slow"
           description: "The p99 latency of Resolve is {{ $value | humanizeDuration }}. It is normally under a millisecond."
-          runbook_url: docs/runbooks/registry-slow.md#slow-resolves
+          runbook_url: docs/runbooks/registry.md#slow-resolves
 
       - alert: RegistrySlowCommit
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(reeve_raft_proposal_duration_seconds_bucket[5m]))) > 0.25
@@ -404,7 +404,7 @@ groups:
         annotations:
           summary: "Writes on {{ $labels.instance }} are slow"
           description: "The p99 latency of writes is {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/registry-slow.md#slow-writes
+          runbook_url: docs/runbooks/registry.md#slow-writes
 
       - alert: RegistrySlowFsync
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(reeve_raft_log_fsync_duration_seconds_bucket[5m]))) > 0.1
@@ -414,7 +414,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow"
           description: "The p99 latency of log flushes is {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/registry-slow.md#a-slow-disk
+          runbook_url: docs/runbooks/registry.md#a-slow-disk
 
       - alert: RegistrySnapshotOwed
         expr: reeve_raft_snapshot_owed == 1 unless reeve_disk_full == 1
@@ -424,7 +424,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write a snapshot"
           description: "Every attempt has failed for 15 minutes. The log keeps growing, and will eventually fill the disk."
-          runbook_url: docs/runbooks/registry-node.md#snapshots-fail
+          runbook_url: docs/runbooks/registry.md#snapshots-fail
 
       - alert: RegistryStateDiverged
         expr: |
@@ -437,7 +437,7 @@ groups:
         annotations:
           summary: "The states of the nodes of {{ $labels.job }} have diverged"
           description: "Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node."
-          runbook_url: docs/runbooks/registry-node.md#nodes-disagree
+          runbook_url: docs/runbooks/registry.md#nodes-disagree
 
       - alert: RegistryVoterSilent
         expr: max by (job, peer) (reeve_raft_peer_silent_seconds) > 10
@@ -447,7 +447,7 @@ groups:
         annotations:
           summary: "The leader of {{ $labels.job }} cannot reach node {{ $labels.peer }}"
           description: "It has not responded for {{ $value | humanizeDuration }}. The cluster tolerates one failure fewer."
-          runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+          runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
 
       - alert: ReplicationSlotLost
         expr: max by (job, group, agent) (reeve_standby_slot_lost) == 1

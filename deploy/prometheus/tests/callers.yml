@@ -27,7 +27,7 @@ tests:
             exp_annotations:
               summary: Calls to reeve-registry fail
               description: "2% of all calls fail with a server error."
-              runbook_url: docs/runbooks/registry-slow.md#calls-fail
+              runbook_url: docs/runbooks/registry.md#calls-fail
 
   # Every tenth call fails.
   - interval: 1m
@@ -49,14 +49,14 @@ tests:
             exp_annotations:
               summary: Many calls to reeve-registry fail
               description: "10% of all calls fail with a server error."
-              runbook_url: docs/runbooks/registry-slow.md#calls-fail
+              runbook_url: docs/runbooks/registry.md#calls-fail
           - exp_labels:
               severity: warning
               job: reeve-registry
             exp_annotations:
               summary: Calls to reeve-registry fail
               description: "10% of all calls fail with a server error."
-              runbook_url: docs/runbooks/registry-slow.md#calls-fail
+              runbook_url: docs/runbooks/registry.md#calls-fail
 
   # What the caller got wrong is no failure of the registry.
   - interval: 1m

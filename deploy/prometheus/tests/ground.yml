@@ -24,7 +24,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is filling up
               description: "14% is free."
-              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+              runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
 
   # A disk is nearly full.
   - interval: 1m
@@ -47,7 +47,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is nearly full
               description: "2% is free. A node that cannot write its log stops."
-              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+              runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
           - exp_labels:
               severity: warning
               job: reeve-registry
@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is filling up
               description: "2% is free."
-              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+              runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
 
   # A disk has room.
   - interval: 1m
@@ -90,7 +90,7 @@ tests:
             exp_annotations:
               summary: The data disk of n1 is full
               description: "The node serves reads but accepts no changes. If a majority of the nodes are full, all writes fail."
-              runbook_url: docs/runbooks/registry-node.md#the-disk-is-filling-up
+              runbook_url: docs/runbooks/registry.md#the-disk-is-filling-up
       - eval_time: 5m
         alertname: RegistryDiskSlow
         exp_alerts: []
@@ -104,7 +104,7 @@ tests:
             exp_annotations:
               summary: The disk of n2 is too slow for a leader
               description: "Log flushes take longer than disk.slow_flush_ms. Leadership moves to a node with a healthy disk, if there is one."
-              runbook_url: docs/runbooks/registry-slow.md#a-slow-disk
+              runbook_url: docs/runbooks/registry.md#a-slow-disk
       - eval_time: 15m
         alertname: RegistryDiskFull
         exp_alerts: []
@@ -137,7 +137,7 @@ tests:
             exp_annotations:
               summary: n1 cannot write a snapshot
               description: "Every attempt has failed for 15 minutes. The log keeps growing, and will eventually fill the disk."
-              runbook_url: docs/runbooks/registry-node.md#snapshots-fail
+              runbook_url: docs/runbooks/registry.md#snapshots-fail
       - eval_time: 40m
         alertname: RegistrySnapshotOwed
         exp_alerts: []
@@ -162,7 +162,7 @@ tests:
             exp_annotations:
               summary: The loop backups of n1 has crashed
               description: The node starts it again, but its work may not be done.
-              runbook_url: docs/runbooks/registry-node.md#a-background-loop-crashes
+              runbook_url: docs/runbooks/registry.md#a-background-loop-crashes
 
   # One of three nodes has another state at the same revision.
   - interval: 1m
@@ -192,7 +192,7 @@ tests:
             exp_annotations:
               summary: The states of the nodes of reeve-registry have diverged
               description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
-              runbook_url: docs/runbooks/registry-node.md#nodes-disagree
+              runbook_url: docs/runbooks/registry.md#nodes-disagree
 
   # The odd one has ended, and those that remain are alike. One of them heard of it, and a day later it is over.
   - interval: 10m
@@ -222,7 +222,7 @@ tests:
             exp_annotations:
               summary: The states of the nodes of reeve-registry have diverged
               description: Within the last day, nodes had different states at the same log position. Until the diverged node has exited, responses depend on the node.
-              runbook_url: docs/runbooks/registry-node.md#nodes-disagree
+              runbook_url: docs/runbooks/registry.md#nodes-disagree
       - eval_time: 26h
         alertname: RegistryStateDiverged
         exp_alerts: []
@@ -289,7 +289,7 @@ tests:
             exp_annotations:
               summary: Damaged data was found on the disk of n2
               description: Damage was found in its archive within the last day. The node's log names the file and offset.
-              runbook_url: docs/runbooks/registry-node.md#damaged-files
+              runbook_url: docs/runbooks/registry.md#damaged-files
       - eval_time: 26h
         alertname: RegistryDataDamaged
         exp_alerts: []
@@ -622,4 +622,4 @@ tests:
             exp_annotations:
               summary: The clock of node 3 of reeve-registry is wrong
               description: It differs by 1m 30s from the median of the voters' clocks.
-              runbook_url: docs/runbooks/registry-node.md#a-wrong-clock
+              runbook_url: docs/runbooks/registry.md#a-wrong-clock

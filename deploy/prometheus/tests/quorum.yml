@@ -43,7 +43,7 @@ tests:
             exp_annotations:
               summary: The registry reeve-registry has no leader
               description: No node has had a leader with a quorum for a minute. Writes fail, and tenants resolve from stale data for 15 minutes.
-              runbook_url: docs/runbooks/registry-down.md#no-leader
+              runbook_url: docs/runbooks/registry.md#no-leader
       - eval_time: 5m
         alertname: RegistryInsufficientMembers
         exp_alerts: []
@@ -56,7 +56,7 @@ tests:
             exp_annotations:
               summary: Most nodes of reeve-registry are down
               description: "Nodes that still respond: 1. That is less than a quorum."
-              runbook_url: docs/runbooks/registry-down.md#prometheus-cannot-reach-a-node
+              runbook_url: docs/runbooks/registry.md#prometheus-cannot-reach-a-node
 
   # One node of five ends for good. The others have a quorum and one to spare, so nothing else is said.
   - interval: 1m
@@ -85,7 +85,7 @@ tests:
             exp_annotations:
               summary: Node n2 of reeve-registry is down
               description: "It has not responded for three minutes. After exit status 70 it is not restarted automatically; its last log line says why."
-              runbook_url: docs/runbooks/registry-down.md#a-node-is-down
+              runbook_url: docs/runbooks/registry.md#a-node-is-down
       - eval_time: 20m
         alertname: RegistryInsufficientMembers
         exp_alerts: []
@@ -111,7 +111,7 @@ tests:
             exp_annotations:
               summary: The leader of reeve-registry cannot reach node 2
               description: It has not responded for 2m 0s. The cluster tolerates one failure fewer.
-              runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+              runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
 
   # A node is started again within two minutes, as for an upgrade.
   - interval: 1m
@@ -216,7 +216,7 @@ tests:
             exp_annotations:
               summary: The registry reeve-registry is one failure from an outage
               description: "2 voters follow a leader, exactly a quorum: the next node that fails stops all writes."
-              runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+              runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
       - eval_time: 20m
         alertname: RegistryInsufficientMembers
         exp_alerts: []
@@ -261,7 +261,7 @@ tests:
             exp_annotations:
               summary: The registry reeve-registry is one failure from an outage
               description: "2 voters follow a leader, exactly a quorum: the next node that fails stops all writes."
-              runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+              runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind
 
   # One node alone is what somebody wanted.
   - interval: 1m
@@ -300,7 +300,7 @@ tests:
             exp_annotations:
               summary: The leader of reeve-registry keeps changing
               description: 7.5 leader changes in 15 minutes. Each delays writes by about a second.
-              runbook_url: docs/runbooks/registry-slow.md#the-leader-keeps-changing
+              runbook_url: docs/runbooks/registry.md#the-leader-keeps-changing
 
   # A leader hands over for an upgrade, twice.
   - interval: 1m
@@ -333,4 +333,4 @@ tests:
             exp_annotations:
               summary: Node 3 of reeve-registry is falling behind
               description: It is 4000 log entries behind the leader. It does not help to commit writes, and its reads are stale.
-              runbook_url: docs/runbooks/registry-down.md#a-node-is-cut-off-or-behind
+              runbook_url: docs/runbooks/registry.md#a-node-is-cut-off-or-behind

@@ -28,7 +28,7 @@ tests:
             exp_annotations:
               summary: The disk of n1 is slow
               description: The p99 latency of log flushes is 247ms.
-              runbook_url: docs/runbooks/registry-slow.md#a-slow-disk
+              runbook_url: docs/runbooks/registry.md#a-slow-disk
 
   # One flush in fifty takes up to a tenth of a second, no more.
   - interval: 1m
@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: Writes on n1 are slow
               description: The p99 latency of writes is 500ms.
-              runbook_url: docs/runbooks/registry-slow.md#slow-writes
+              runbook_url: docs/runbooks/registry.md#slow-writes
 
   # One change in fifty takes up to a quarter of a second.
   - interval: 1m
@@ -111,7 +111,7 @@ tests:
             exp_annotations:
               summary: Resolving at reeve-registry is slow
               description: The p99 latency of Resolve is 95ms. It is normally under a millisecond.
-              runbook_url: docs/runbooks/registry-slow.md#slow-resolves
+              runbook_url: docs/runbooks/registry.md#slow-resolves
 
   # No answer takes longer than 50 ms.
   - interval: 1m

@@ -294,7 +294,7 @@ const REGISTRY: &[(R, &str)] = &[
         R::DiskFull,
         "The disks of a majority of the nodes are full; the message names them. Reads continue, and writes \
          resume automatically once there is space. Free space on those nodes \
-         ([runbook](../runbooks/registry-node.md#the-disk-is-filling-up)).",
+         ([runbook](../runbooks/registry.md#the-disk-is-filling-up)).",
     ),
     (
         R::ClusterVersionTooLow,

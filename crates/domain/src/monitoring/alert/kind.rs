@@ -1432,7 +1432,7 @@ kinds! {
 
     RegistryLoopFailing {
         when: "A background loop has panicked or ended in the last hour",
-        runbook: "registry-node.md#a-background-loop-crashes",
+        runbook: "registry.md#a-background-loop-crashes",
         registry: RegistryRule {
             since: RELEASE_0_5,
             per: Per::Registry,

@@ -47,7 +47,7 @@ impl PrometheusAlert {
 alerts! {
     RegistryNoLeader {
         when: "No node has seen a leader for a minute",
-        runbook: "registry-down.md#no-leader",
+        runbook: "registry.md#no-leader",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job) (reeve_raft_has_leader) == 0",
@@ -61,7 +61,7 @@ alerts! {
 
     RegistryInsufficientMembers {
         when: "Prometheus has reached fewer nodes than a quorum for 3 minutes",
-        runbook: "registry-down.md#prometheus-cannot-reach-a-node",
+        runbook: "registry.md#prometheus-cannot-reach-a-node",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: r#"sum by (job) (up{job=~"reeve-registry.*"}) < (count by (job) (up{job=~"reeve-registry.*"}) + 1) / 2"#,
@@ -74,7 +74,7 @@ alerts! {
 
     RegistryNodeDown {
         when: "Prometheus has not reached a node for 3 minutes",
-        runbook: "registry-down.md#a-node-is-down",
+        runbook: "registry.md#a-node-is-down",
         prometheus: &[PrometheusRule {
             // A stopped node exports nothing and its cluster keeps working, so only the failed scrape shows it.
             program: Program::Registry,
@@ -89,7 +89,7 @@ alerts! {
 
     RegistryVoterSilent {
         when: "A voter has not responded to the leader for over 10 s",
-        runbook: "registry-down.md#a-node-is-cut-off-or-behind",
+        runbook: "registry.md#a-node-is-cut-off-or-behind",
         prometheus: &[PrometheusRule {
             // The leader notices before Prometheus does. A restart takes less than that.
             program: Program::Registry,
@@ -104,7 +104,7 @@ alerts! {
 
     RegistryOneFailureFromOutage {
         when: "Only a bare quorum has followed the leader for 10 minutes",
-        runbook: "registry-down.md#a-node-is-cut-off-or-behind",
+        runbook: "registry.md#a-node-is-cut-off-or-behind",
         prometheus: &[PrometheusRule {
             // Counts the voters that are up and have a leader. A single-node cluster is exempt.
             program: Program::Registry,
@@ -121,7 +121,7 @@ alerts! {
 
     RegistryPeerLagging {
         when: "A node has been over 1,000 log entries behind for 5 minutes",
-        runbook: "registry-down.md#a-node-is-cut-off-or-behind",
+        runbook: "registry.md#a-node-is-cut-off-or-behind",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job, peer) (reeve_raft_peer_lag_entries) > 1000",
@@ -135,7 +135,7 @@ alerts! {
 
     RegistrySlowFsync {
         when: "The p99 of a node's log flushes has been over 100 ms for 10 minutes",
-        runbook: "registry-slow.md#a-slow-disk",
+        runbook: "registry.md#a-slow-disk",
         prometheus: &[PrometheusRule {
             // A vote is flushed before it is sent, and a candidate waits 300 ms for it. If all disks are slower than
             // that, no leader can be elected, so this alert fires well before.
@@ -151,7 +151,7 @@ alerts! {
     RegistryDiskSlow {
         when: "Three flushes in a row took longer than `disk.slow_flush_ms` (1 s), or one hangs for three times as \
             long",
-        runbook: "registry-slow.md#a-slow-disk",
+        runbook: "registry.md#a-slow-disk",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "reeve_disk_slow == 1",
@@ -165,7 +165,7 @@ alerts! {
 
     RegistryLeaderFlapping {
         when: "The leader changed four times in 15 minutes",
-        runbook: "registry-slow.md#the-leader-keeps-changing",
+        runbook: "registry.md#the-leader-keeps-changing",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "max by (job) (increase(reeve_raft_leader_changes_total[15m])) >= 4",
@@ -179,7 +179,7 @@ alerts! {
 
     RegistrySlowCommit {
         when: "The p99 of a node's writes has been over 250 ms for 10 minutes",
-        runbook: "registry-slow.md#slow-writes",
+        runbook: "registry.md#slow-writes",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "histogram_quantile(0.99, sum by (job, instance, le) (rate(reeve_raft_proposal_duration_seconds_bucket[5m]))) > 0.25",
@@ -192,7 +192,7 @@ alerts! {
 
     RegistrySlow {
         when: "The p99 of `Resolve` has been over 50 ms for 5 minutes",
-        runbook: "registry-slow.md#slow-resolves",
+        runbook: "registry.md#slow-resolves",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: r#"histogram_quantile(0.99, sum by (job, le) (rate(reeve_rpc_server_call_duration_seconds_bucket{rpc_method="reeve.v1.ResolverService/Resolve"}[5m]))) > 0.05"#,
@@ -206,7 +206,7 @@ alerts! {
 
     RegistryErrors {
         when: "Over 1% of calls have failed with a server error for 10 minutes. Critical at over 5% for 5 minutes",
-        runbook: "registry-slow.md#calls-fail",
+        runbook: "registry.md#calls-fail",
         prometheus: &[
             PrometheusRule {
                 program: Program::Registry,
@@ -231,7 +231,7 @@ alerts! {
 
     RegistryDiskLow {
         when: "Under 15% of the data disk is free. Critical under 5%",
-        runbook: "registry-node.md#the-disk-is-filling-up",
+        runbook: "registry.md#the-disk-is-filling-up",
         prometheus: &[
             PrometheusRule {
                 program: Program::Registry,
@@ -254,7 +254,7 @@ alerts! {
 
     RegistryDiskFull {
         when: "Free space is below `disk.reserve_mb`, or an eighth of a small disk",
-        runbook: "registry-node.md#the-disk-is-filling-up",
+        runbook: "registry.md#the-disk-is-filling-up",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "reeve_disk_full == 1",
@@ -268,7 +268,7 @@ alerts! {
 
     RegistrySnapshotOwed {
         when: "A node has been unable to write a snapshot for 15 minutes",
-        runbook: "registry-node.md#snapshots-fail",
+        runbook: "registry.md#snapshots-fail",
         prometheus: &[PrometheusRule {
             // Suppressed while the disk is full, which RegistryDiskFull reports.
             program: Program::Registry,
@@ -283,7 +283,7 @@ alerts! {
 
     RegistryDataDamaged {
         when: "A node found corrupt data in the last day",
-        runbook: "registry-node.md#damaged-files",
+        runbook: "registry.md#damaged-files",
         prometheus: &[PrometheusRule {
             program: Program::Registry,
             expr: "time() - reeve_data_damage_last_timestamp_seconds < 86400",
@@ -297,7 +297,7 @@ alerts! {
 
     RegistryStateDiverged {
         when: "Nodes computed different states from the same log",
-        runbook: "registry-node.md#nodes-disagree",
+        runbook: "registry.md#nodes-disagree",
         prometheus: &[PrometheusRule {
             // Nodes at the same revision must have the same state. They also compare their states themselves: the node
             // that differs exits, and the others export when that happened.
@@ -315,7 +315,7 @@ alerts! {
 
     RegistryClockOff {
         when: "A voter's clock has been over 5 s from the voters' median for 5 minutes",
-        runbook: "registry-node.md#a-wrong-clock",
+        runbook: "registry.md#a-wrong-clock",
         prometheus: &[PrometheusRule {
             // Only the leader exports the offsets.
             program: Program::Registry,

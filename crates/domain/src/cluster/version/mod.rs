@@ -51,6 +51,7 @@ pub fn name(command: &Command) -> String {
         Command::Bootstrap(_) => "Found".to_owned(),
         Command::AuditOnly(_) => "Witness".to_owned(),
         Command::MarkDelivered(_) => "NoteTold".to_owned(),
+        Command::Relocation(_) => SHARED_TAG.to_owned(),
         _ => format!("{command:?}").chars().take_while(char::is_ascii_alphanumeric).collect(),
     }
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use reeve_domain::cluster::version;
-use reeve_domain::{Command, Entry, Refusal, State, Versions, apply, digest};
+use reeve_domain::{Entry, Refusal, State, Versions, apply, digest};
 
 use crate::full_log;
 use crate::gold;

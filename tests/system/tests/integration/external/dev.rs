@@ -242,7 +242,7 @@ pub(super) struct Dev {
 }
 
 impl Dev {
-    fn output(&self) -> String {
+    pub(super) fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 

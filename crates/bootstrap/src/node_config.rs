@@ -54,7 +54,8 @@ impl NodeConfig {
         }
     }
 
-    /// Writes the configuration file, and returns its path.
+    /// Writes the configuration file, and returns its path. Only its owner may read it, because `alerts.webhook` may
+    /// hold a secret.
     pub fn write(&self, path: &Path) -> Result<PathBuf> {
         let identity = self.identity_files();
         let mut top = Table::new();
@@ -77,7 +78,7 @@ impl NodeConfig {
         merge(&mut top, &self.settings);
         std::fs::create_dir_all(&self.data_dir)
             .with_context(|| format!("creating {}", self.data_dir.display()))?;
-        files::write(path, &toml::to_string_pretty(&top)?)?;
+        files::write_secret(path, &toml::to_string_pretty(&top)?)?;
         Ok(path.to_owned())
     }
 }

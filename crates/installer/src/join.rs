@@ -352,7 +352,13 @@ impl Host {
 
     fn write_config(&self) -> Result<(), Failure> {
         let text = toml::to_string_pretty(&self.config).context("serializing the invitation's settings")?;
-        write_readable(&self.layout.config, &format!("{CONFIG_HEADER}{text}"))
+        let (path, text) = (&self.layout.config, format!("{CONFIG_HEADER}{text}"));
+        // A node's file may get a secret URL, `alerts.webhook`. An agent's file only names the files with its secrets.
+        match (self.layout.service, self.layout.owner) {
+            (Service::Registry, Some((_, gid))) => write_with_mode(path, &text, Some((0, gid)), 0o640),
+            (Service::Registry, None) => write(path, &text, None),
+            (Service::Agent | Service::ExternalAgent, _) => write_readable(path, &text),
+        }
     }
 
     /// Gets this host's identity, from the invitation or from the registry. Returns a message for the user.
@@ -433,8 +439,13 @@ fn holds_ca(path: &Path, pem: &str) -> bool {
 
 /// Writes a file that the service's user can read, regardless of the umask.
 pub(crate) fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
-    write(path, text, None)?;
-    let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
+    write_with_mode(path, text, None, 0o644)
+}
+
+/// Writes a file with exactly this mode, regardless of the umask.
+fn write_with_mode(path: &Path, text: &str, owner: Option<(u32, u32)>, mode: u32) -> Result<(), Failure> {
+    write(path, text, owner)?;
+    let readable = fs::set_permissions(path, Permissions::from_mode(mode));
     Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)
 }
 

@@ -59,6 +59,12 @@ fn hosts_join_with_invitations_and_refused_commands_change_nothing() -> Result<(
     admin.fails("host join second --dir n2 --root-key other.key", 4, "holds another key")?;
     ensure!(admin.ok("host join second --dir n2")?.contains("joined as node 2"));
     admin.fails("host join second --dir n3", 1, "has not joined")?;
+    for file in ["hospital/n1/registry.toml", "n1/registry.toml", "n2/registry.toml"] {
+        ensure!(
+            fs::metadata(dir.path().join(file))?.permissions().mode() & 0o077 == 0,
+            "others can read {file}"
+        );
+    }
     let _n2 = Service::start("reeve-registry", &dir.path().join("n2/registry.toml"))?;
     ensure!(admin.ok(&format!("{second} --dry-run"))?.contains("remove-node 2"));
 

@@ -33,6 +33,8 @@ fn set_up_and_recover(system: System) -> Result<()> {
         // The sandbox may have only one disk.
         let setup = format!("{SUDO} reeve setup --store {STORE} --allow-same-disk");
         old.sh(&setup)?;
+        let access = old.sh("stat --format '%U:%G %a' /etc/reeve/registry.toml")?;
+        ensure!(access == "root:reeve 640", "registry.toml has {access}");
         as_user(&old, "mkdir migrations; echo 'CREATE TABLE patient (n int);' >migrations/V1__patients.sql")?;
         as_user(&old, "reeve schema push app migrations")?;
         for (slug, _) in TENANTS {

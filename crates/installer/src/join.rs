@@ -17,13 +17,17 @@ use reeve_cli_core::failure::{Exit, Failure};
 use reeve_client::JoinToken;
 use reeve_domain::consequence::Kind;
 use reeve_storage::files::AtomicWrite;
-use toml::{Table, Value};
+use toml::{Table, Value, toml};
 
 use crate::invitation::{Invitation, Role};
 use crate::layout::{Layout, Service};
 use crate::{checks, process};
 
 const CONFIG_HEADER: &str = "# Written by Reeve. You may edit it; it is never overwritten.\n";
+/// A power cut can stop every node, so nothing can renew a certificate meanwhile. With this lifetime, the agents' and
+/// the services' certificates always have three and a half days left, like a node's own. Every installed node gets
+/// it, because any node may lead.
+const CERTIFICATE_LIFETIME_MS: i64 = 10 * 86_400_000;
 /// These keys must have the same values in an existing configuration and in the invitation. Otherwise the join fails.
 const IDENTIFYING: [&str; 9] = [
     "cluster",
@@ -191,7 +195,14 @@ impl Host {
         let existing = existing_config(&layout.config, settings)?;
         let is_new = existing.is_none();
         let config = existing.unwrap_or_else(|| {
-            let mut config = settings.clone();
+            let mut config = match layout.service {
+                Service::Registry => toml! {
+                    [access]
+                    certificate_lifetime_ms = CERTIFICATE_LIFETIME_MS
+                },
+                Service::Agent | Service::ExternalAgent => Table::new(),
+            };
+            merge(&mut config, settings);
             merge(&mut config, &layout.paths());
             config
         });

@@ -44,9 +44,6 @@ const TOKEN_TTL: Duration = Duration::from_secs(600);
 /// until the node has created the cluster.
 const STARTING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
-/// A power cut stops everything on a single machine, so nothing can renew a certificate meanwhile. With this lifetime,
-/// the agent's and the services' certificates always have three and a half days left, like the node's own.
-const CERTIFICATE_LIFETIME_MS: i64 = 10 * 86_400_000;
 
 /// What the user chooses about this machine.
 pub struct Options {
@@ -289,8 +286,6 @@ impl Machine {
         let mut settings = toml! {
             cluster = cluster
             node_id = id
-            [access]
-            certificate_lifetime_ms = CERTIFICATE_LIFETIME_MS
             [web]
             listen = console
         };

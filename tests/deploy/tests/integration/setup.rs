@@ -49,10 +49,13 @@ fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Resul
     ensure!(printed.lines().any(|line| line.trim() == key), "{printed}");
     ensure!(cluster_id.is_string() && user.json("cluster status")?["cluster_id"] == cluster_id);
 
-    fs::create_dir(dir.path().join("migrations"))?;
-    fs::write(dir.path().join("migrations/V1__patients.sql"), "CREATE TABLE patient (name text);")?;
+    let migration = dir.path().join("prisma/migrations/20260101000000_patients");
+    fs::create_dir_all(&migration)?;
+    fs::write(migration.join("migration.sql"), "CREATE TABLE patient (name text);")?;
+    let page = include_str!("../../../../docs/start/existing-databases.md");
     for next in printed.lines().filter_map(|line| line.strip_prefix("  reeve ")) {
-        user.ok(&next.replace("acme", "cho-ray"))?;
+        ensure!(page.contains(&format!("\nreeve {next}\n")), "the manual has no `reeve {next}`");
+        user.ok(&next.replace("bach-mai", "cho-ray"))?;
     }
     ensure!(user.ok("psql cho-ray -- -XAtc select(6*7)")? == "42");
     ensure!(user.ok("console --no-browser")?.starts_with(&format!("https://127.0.0.1:{}/", base + 2)));

@@ -67,8 +67,9 @@ impl Show for Summary {
             ));
         }
         page.and(
-            "Next, push your migration folder and create a tenant:\n  reeve schema push app migrations\n  \
-             reeve tenant create acme --channel app",
+            "Next, push your migrations and create a tenant:\n  reeve schema push app prisma/migrations\n  \
+             reeve tenant create bach-mai --domain bach-mai.example\n\
+             To import your existing databases, see docs/start/existing-databases.md.",
         )
     }
 }

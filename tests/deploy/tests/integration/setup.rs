@@ -77,17 +77,16 @@ fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Resul
     let second = setup.replace("--dir home", "--dir second --name second");
     user.fails(&second, 4, "reeve recover")?;
 
-    let access = |config: &Path| -> Result<toml::Value> {
-        let mut settings: toml::Table = fs::read_to_string(config)?.parse()?;
-        settings.remove("access").context("no section [access]")
-    };
+    let first_node = fs::read_to_string(home.join("node/registry.toml"))?;
+    let lifetime = first_node.lines().find(|line| line.starts_with("certificate_lifetime_ms"));
+    let lifetime = lifetime.context("no certificate lifetime")?;
     let mut services = Vec::new();
     for (name, ports) in ["n2", "n3"].into_iter().zip(spare.chunks(3)) {
         let (api, peer, http) = (ports[0], ports[1], ports[2]);
         user.ok(&format!("host invite node 127.0.0.1 --port {api} --peer-port {peer} --http 127.0.0.1:{http} --out invitation"))?;
         user.ok(&format!("host join invitation --dir {name}"))?;
         let config = dir.path().join(name).join("registry.toml");
-        ensure!(access(&config)? == access(&home.join("node/registry.toml"))?, "{name} has other lifetimes");
+        ensure!(fs::read_to_string(&config)?.lines().any(|line| line == lifetime), "{name} lacks {lifetime}");
         services.push(Service::start("reeve-registry", &config)?);
     }
     wait("three voters", || three_voters(&user.json("cluster status")?))?;

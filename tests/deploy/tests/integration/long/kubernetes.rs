@@ -62,9 +62,9 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
         wait_healthy(&pods)?;
         pods.check_row()?;
 
-        // Simulate a power cut of eight days. The certificates of nodes, agents and services expire during that time.
+        // Simulate a power cut of 11 days. The certificates of nodes, agents and services expire during that time.
         names.iter().for_each(|name| pods.kill(name));
-        shift_clocks(&mut pods, "+8d")?;
+        shift_clocks(&mut pods, "+11d")?;
         names.iter().try_for_each(|name| pods.start(name))?;
         wait_healthy(&pods)?;
         pods.check_row()?;

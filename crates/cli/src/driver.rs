@@ -2,7 +2,6 @@
 //!
 //! Work that must continue without this process belongs in the registry instead, as rollouts and drains do.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -102,22 +101,6 @@ impl Driver {
         }
         Ok(())
     }
-
-    /// Runs every job, and returns the outcomes in the order of the jobs.
-    pub(crate) async fn collect<T>(
-        self,
-        jobs: impl ExactSizeIterator<Item = impl Future<Output = T>>,
-    ) -> Result<Vec<T>, Failure> {
-        let mut outcomes = BTreeMap::new();
-        self.run(jobs, |event, _| {
-            if let Event::Ended(at, outcome) = event {
-                outcomes.insert(at, outcome);
-            }
-            Ok(())
-        })
-        .await?;
-        Ok(outcomes.into_values().collect())
-    }
 }
 
 #[cfg(test)]
@@ -199,15 +182,5 @@ mod tests {
             if redraws < 2 { Ok(()) } else { Err(Failure::error("redrawn twice", "")) }
         });
         assert_eq!(run.await.unwrap_err().what, "redrawn twice");
-    }
-
-    #[tokio::test]
-    async fn outcomes_are_collected_in_the_order_of_the_jobs() {
-        let (sender, receiver) = oneshot::channel::<&str>();
-        let jobs: [LocalBoxFuture<'_, &str>; 2] = [
-            Box::pin(async move { receiver.await.unwrap() }),
-            Box::pin(async move { sender.send("ends last").map(|()| "ends first").unwrap() }),
-        ];
-        assert_eq!(Driver::new(2).collect(jobs.into_iter()).await.unwrap(), ["ends last", "ends first"]);
     }
 }

@@ -9,6 +9,7 @@ mod results;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
 use reeve_convert::time;
 use reeve_domain::consequence::some_names;
@@ -16,7 +17,6 @@ use reeve_domain::consequence::some_names;
 use self::execute::Rows;
 use self::results::Results;
 use crate::connect::personal;
-use crate::driver::Driver;
 use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
 use crate::session::Session;
@@ -106,10 +106,11 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     let known =
         crate::commands::schema::words_of(session, channels.map(|schema| &*schema.channel).collect()).await;
     let declared = declared::text(&args.statement, &known);
-    let jobs = tenants.iter().map(|tenant| query(&args, session, tenant, &declared));
-    let outcomes = Driver::new(args.jobs.into()).collect(jobs).await?;
+    let outcomes = stream::iter(&tenants).map(|tenant| query(&args, session, tenant, &declared));
+    // At most `jobs` outcomes wait for their turn, so the size limit of `Results` also limits the memory in use.
+    let mut outcomes = outcomes.buffered(args.jobs.into()).zip(stream::iter(&tenants));
     let mut secured: Vec<String> = Vec::new();
-    for (outcome, tenant) in outcomes.into_iter().zip(&tenants) {
+    while let Some((outcome, tenant)) = outcomes.next().await {
         if outcome.as_ref().is_ok_and(|rows| rows.has_row_security) {
             secured.push(tenant.slug.clone());
         }

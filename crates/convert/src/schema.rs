@@ -93,7 +93,7 @@ pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::Sche
 
 /// The channels that a tenant may follow if the user names none. There is a default only if this returns one.
 ///
-/// Folders on agents count only while no channel was pushed, because the sample schemas of `reeve dev` are such folders.
+/// A channel that was not pushed counts only while no channel was.
 pub fn default_channels(all: &[v1::SchemaSummary]) -> Vec<String> {
     let has_pushed = all.iter().any(|channel| channel.pushed);
     all.iter().filter(|channel| channel.pushed == has_pushed).map(|channel| channel.name.clone()).collect()

@@ -156,6 +156,15 @@ pub fn channel_names(state: &State) -> BTreeSet<&Name> {
     state.schemas.keys().chain(folders).collect()
 }
 
+/// Whether a tenant in use follows a channel that was never pushed. Release 0.4 read such a channel from folders on
+/// agents. False until the primary's agent has reported that it fetches pushed channels.
+pub fn needs_push(state: &State, tenant: &Tenant) -> bool {
+    let primary = || state.groups.get(&tenant.placement.group)?.primary_member();
+    !state.schemas.contains_key(&tenant.schema.channel)
+        && migration::migrate::is_in_use(tenant)
+        && primary().is_some_and(|member| member.facts.schemas.is_some())
+}
+
 /// Whether the tenants of a channel may have large objects.
 pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
     state.schemas.get(channel).is_some_and(|c| c.large_objects)

@@ -362,6 +362,9 @@ fn schema(state: &State, tenant: &Tenant) -> Condition {
     let drift = state.migrations.drift(&tenant.id).filter(|last| last.has_drift());
     let (grade, problem) = if let Some(half) = state.migrations.half_applied(&tenant.id) {
         (Grade::Bad, migrate::half_applied_advice(tenant, half))
+    } else if crate::schema::needs_push(state, tenant) {
+        let push = format!("`reeve schema push {} DIR`", schema.channel);
+        (Grade::Warning, format!("the registry lacks the channel's files; run {push}"))
     } else if schema.target != 0 && schema.target != schema.applied {
         (Grade::Warning, format!("the target is {}", label(wanted)))
     } else if !migrate::is_in_use(tenant) || (drift.is_none() && state.migrations.leaves_out(&tenant.id)) {

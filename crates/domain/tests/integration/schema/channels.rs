@@ -5,9 +5,10 @@ use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
 use reeve_domain::machine::operation::{Outcome, Report};
+use reeve_domain::monitoring::health::{self, AgeLimits, Grade};
 use reeve_domain::schema::{self, CHUNK_BYTES_MAX, Chunk, Push, STORED_BYTES_MAX, UNUSED_KEEP_MS, Upload};
 use reeve_domain::tenant::Create;
-use reeve_domain::{Command, Refusal, TenantId, digest};
+use reeve_domain::{Command, Refusal, Stamp, TenantId, digest};
 
 use crate::fixture::schema::{file, migrations, push_of, upload};
 use crate::fixture::{TestCluster, name};
@@ -113,6 +114,29 @@ fn a_first_push_must_include_the_versions_that_tenants_applied_from_an_agents_fo
     let refusal = world.push("x y", push_of("x y")).unwrap_err().to_string();
     assert!(refusal.contains("tenant cho-ray has version 3"), "{refusal}");
     assert!(world.push("a c e", push_of("a c e")).unwrap().changed);
+}
+
+#[test]
+fn a_tenants_health_asks_for_a_push_until_the_registry_has_its_channel() {
+    let mut world = TestCluster::with_regions(&["vn"]);
+    world.report_folders("vn-1", &[("ehr", 3)]);
+    create(&mut world, "ehr", 0).unwrap();
+    while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
+        world.propose_report(Report { schema_version: 3, ..report }).outcome.unwrap();
+    }
+    let condition = |world: &TestCluster| {
+        let (state, limits) = (&world.state, AgeLimits { credential_ms: 0 });
+        let tenant = &state.tenants[&TenantId::from_random(1)];
+        let all = health::conditions(state, tenant, &Default::default(), None, limits, Stamp(world.now));
+        all.into_iter().find(|condition| condition.name == "schema").unwrap()
+    };
+    let with_folder = condition(&world);
+    assert_eq!(with_folder.grade, Grade::Warning);
+    assert!(with_folder.message.contains("`reeve schema push ehr DIR`"), "{with_folder:?}");
+    world.report_folders("vn-1", &[]);
+    assert_eq!(condition(&world), with_folder, "the upgraded agent reports no folder");
+    world.push("a c e", push_of("a c e")).unwrap();
+    assert_eq!(condition(&world).grade, Grade::Good);
 }
 
 #[test]

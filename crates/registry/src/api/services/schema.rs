@@ -125,8 +125,10 @@ impl SchemaService for SchemaHandler {
         let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
         let tenants = tenant_counts(state, &call)?;
-        let names = schema::channel_names(state).into_iter();
-        let names = names.filter(|name| after.as_ref().is_none_or(|after| *name > after));
+        let mut names = schema::channel_names(state);
+        let unpushed = state.tenants.values().filter(|tenant| schema::needs_push(state, tenant));
+        names.extend(unpushed.map(|tenant| &tenant.schema.channel));
+        let names = names.into_iter().filter(|name| after.as_ref().is_none_or(|after| *name > after));
         let (names, next_page_token) = page.cut(names, ToString::to_string);
         let summary = |name| convert::schema_summary(state, name, tenants.get(name).copied().unwrap_or(0));
         Ok(Response::new(v1::ListSchemasResponse {

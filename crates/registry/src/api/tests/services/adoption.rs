@@ -1,6 +1,7 @@
 //! Tests of adoption through the API, with a fake agent.
 
 use reeve_domain::values::Name;
+use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::session_request::{Beat, Message as Up};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::step_report::{Outcome, Result as StepResult};
@@ -63,6 +64,20 @@ async fn answer(node: &TestNode, adoption: v1::AdoptionAnswer) -> v1::AdoptionQu
     let activity = v1::MemberActivity { adoption: Some(adoption), ..Default::default() };
     node.node.usage.exchange(&agent, [(question.id, activity)]);
     question.adoption.unwrap()
+}
+
+#[tokio::test]
+async fn a_tenants_unpushed_channel_is_listed_when_no_agent_reports_its_folder() {
+    let (node, agent, _) = adopted().await;
+    let facts = v1::MemberFacts { schemas: Some(v1::SchemaSupport::default()), ..facts(String::new()) };
+    let beat = Beat { facts: Some(facts), ..Default::default() };
+    agent.up.send(session_request(Up::Beat(beat))).await.unwrap();
+    wait_for(&node, |state| reeve_domain::schema::channel_names(state).is_empty()).await;
+
+    let mut schemas = SchemaServiceClient::new(node.channel_as(ADMIN));
+    let listed = schemas.list_schemas(v1::ListSchemasRequest::default()).await.unwrap().into_inner().schemas;
+    let listed: Vec<_> = listed.iter().map(|one| (one.name.as_str(), one.pushed, one.tenant_count)).collect();
+    assert_eq!(listed, [("ehr", false, 1)]);
 }
 
 #[tokio::test]

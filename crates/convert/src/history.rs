@@ -39,7 +39,7 @@ pub fn range_ms(field: &str, wire: Option<&prost_types::Duration>) -> Result<Opt
     wire.map(parse).transpose()
 }
 
-/// The intervals of a response. They may differ from those that were asked for, because an older node ignores `since`.
+/// The intervals of a response.
 pub fn window_from_wire(wire: &v1::GetLoadHistoryResponse) -> Window {
     let start = stamp(wire.start_time).unwrap_or_default();
     let interval = wire.interval.as_ref().and_then(time::length);

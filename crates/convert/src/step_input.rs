@@ -414,7 +414,6 @@ fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
 /// Sets which differences the load may accept.
 ///
 /// `accept_differences` means "accept everything", so `Accept::Definitions` sets only `accept_definition_differences`.
-/// An older agent ignores that field and accepts no difference, which is the safe choice.
 fn accepting(accept: Accept, load: v1::LoadDatabase) -> Input {
     Input::LoadDatabase(v1::LoadDatabase {
         accept_differences: accept.allows_rows(),

@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    /// A registry of release 0.1 sends these steps only to an agent that announces them.
+    /// The registry sends these steps only to an agent that announces them.
     #[test]
     fn the_steps_of_release_0_1_are_announced() {
         let announced = StepKind::announced();

@@ -65,7 +65,6 @@ pub struct Context<'a> {
     pub hosting: &'a Hosting,
     pub tenant: &'a TenantSpec,
     pub login: Option<&'a Login>,
-    /// The agent's own migration folders, by channel.
     /// The tenant's channel, if the step needs it and it was pushed to the registry.
     pub pushed: Option<Arc<Channel>>,
     /// The roles, databases and extensions that may exist in addition to Reeve's own.

@@ -29,7 +29,7 @@ struct ClockSamples {
     /// The last timestamp that this node issued.
     last: u64,
     voters: BTreeSet<u64>,
-    /// The wall-clock time that each node reported, and when the report arrived. A node on an older release reports 0.
+    /// The wall-clock time that each node reported, and when the report arrived.
     clocks: BTreeMap<u64, (u64, Instant)>,
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit;
 use crate::backup::{DAY_MS, policy};
-use crate::cluster::version::{self, RELEASE_0_2};
+use crate::cluster::version::RELEASE_0_2;
 use crate::digest::{self, Hash};
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::audit_resource::AuditResource;
@@ -226,8 +226,7 @@ impl CheckpointCommand {
 /// Whether the leader should write a checkpoint now.
 pub fn is_due(state: &State, now: Stamp) -> bool {
     let every_ms = state.checkpoints.settings().every_ms;
-    state.cluster.version >= version::RELEASE_0_2
-        && (state.checkpoints.requested.is_some() || waited_ms(state, now).is_some_and(|ms| ms >= every_ms))
+    state.checkpoints.requested.is_some() || waited_ms(state, now).is_some_and(|ms| ms >= every_ms)
 }
 
 /// Returns the reason why a checkpoint is overdue, or `None` if no checkpoint is overdue. A checkpoint is overdue if

@@ -3,7 +3,6 @@
 use super::data_access::{Access, AccessLog};
 use super::{AGE_MAX_MS, Check, Location, Observation, Outcome, age, limit_of, locations, passed_if, span};
 use crate::access::principal::Principal;
-use crate::audit::store::reports;
 use crate::backup::verify::Load;
 use crate::backup::{self, schedule};
 use crate::compliance::data_access;
@@ -305,8 +304,6 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
         let mut alerts = kinds.iter().filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
         if let Some(why) = member.never_reported(state) {
             (Outcome::NotChecked, why)
-        } else if !member.facts.steps.contains(reports::CAPABILITY) {
-            (Outcome::Failed, format!("the agent of {name} is too old to record anything"))
         } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
             (Outcome::Failed, format!("{name} has the alert {}", open.kind.name()))
         } else if !seen.liveness.has_recent_heartbeat(name, seen.now) {

@@ -2,7 +2,6 @@
 
 use reeve_domain::audit;
 use reeve_domain::audit::checkpoint::{self, Lock};
-use reeve_domain::audit::store::reports;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::backup::{self, policy};
@@ -210,10 +209,6 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
     world.state.checkpoints.settings = Some(checkpoint::Settings { retention_days: 365, every_ms: DAY });
     assert_line(&fleet(&world), "audit_retention", Failed, "365 days");
 
-    expect(&world, "database_audit", Failed, "too old");
-    world.report_member("vn-1", |facts| {
-        facts.steps.insert(reports::CAPABILITY.to_owned());
-    });
     expect(&world, "database_audit", NotChecked, "no record of vn-1");
     world.state.audit_store.members.insert(name("vn-1"), Default::default());
     expect(&world, "database_audit", Passed, "");

@@ -69,12 +69,6 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
         wait::for_replication(session, &group, status, promote::primary_pending).await?;
         session.print_note(&format!("{} is the primary", promote::primary(session, &group).await?));
     }
-    if let Some(old) = after.members.iter().find(|member| !member.supported) {
-        let why = format!("agent {} is too old to restart PostgreSQL on request", old.name);
-        return Err(
-            Failure::new(Exit::Conflict, format!("{group} was not restarted"), why).fix("upgrade the agent")
-        );
-    }
     session.print_note(&format!("restarted {group}"));
     session.print(&after)?;
     let earlier: Vec<_> =

@@ -22,8 +22,8 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
     Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
 }
 
-/// Polls until `is_busy` is false for every member, ignoring agents that are too old to apply settings. In a group
-/// with standbys, also prints a line whenever a member finishes: the member's name, followed by the argument `done`.
+/// Polls until `is_busy` is false for every member. In a group with standbys, also prints a line whenever a member
+/// finishes: the member's name, followed by the argument `done`.
 pub(super) async fn until_done(
     session: &Session,
     mut config: GroupConfig,
@@ -33,7 +33,7 @@ pub(super) async fn until_done(
     let group = config.group.clone();
     let polling = async {
         let mut notice_at = Some(tokio::time::Instant::now() + NOTICE_AFTER);
-        while let Some(member) = config.members.iter().find(|m| m.supported && is_busy(m)) {
+        while let Some(member) = config.members.iter().find(|m| is_busy(m)) {
             if notice_at.take_if(|at| *at <= tokio::time::Instant::now()).is_some() {
                 let seen = member.last_seen_ms.map(|ms| format!("last seen {} s ago", ms / 1000));
                 let seen = seen.as_deref().unwrap_or("not connected");

@@ -70,7 +70,6 @@ pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now:
         let cause = match reports.of(&member.name, now) {
             _ if is_providers => "whose server is external: its log is the provider's",
             _ if member.never_reported(state).is_some() => "whose agent has not reported since it joined",
-            _ if !member.facts.steps.contains(CAPABILITY) => "whose agent is too old to record them",
             None => "which has not reported lately, so its newest records are missing",
             Some(report) if report.has_backlog => "which has more records waiting than it could send",
             Some(_) => continue,

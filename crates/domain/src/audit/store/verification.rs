@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::checkpoint::Lock;
 use crate::backup::DAY_MS;
-use crate::cluster::version;
 use crate::digest::{self, Hash};
 use crate::ids::Stamp;
 use crate::machine::operation::clip_line;
@@ -139,9 +138,7 @@ pub fn unverified(state: &State, now: Stamp) -> Option<String> {
 /// The time since the last attempt. Before the first attempt, it is the time since the first backup store was added.
 /// Returns `None` until the first checkpoint has been written.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
-    if state.cluster.version < version::RELEASE_0_3 || state.checkpoints.last.is_none() {
-        return None;
-    }
+    state.checkpoints.last.as_ref()?;
     let added = || state.backup_stores.values().map(|store| store.added).min();
     Some(now.millis_since(state.audit_verification.attempted.or_else(added)?))
 }

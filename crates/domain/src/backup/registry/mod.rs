@@ -6,7 +6,6 @@
 mod urgency;
 
 use super::store::{Store, copy};
-use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Revision, Stamp};
 use crate::machine::state::State;
 
@@ -49,10 +48,6 @@ pub struct Observation {
 /// The stores that get the registry's backups. The first is the oldest store that is allowed to hold them. The second
 /// is that store's copy, if the copy is allowed to hold them too.
 pub fn stores(state: &State) -> Vec<&Store> {
-    // Below this cluster version, the leader may run an older release, which does not back up the registry to a store.
-    if state.cluster.version < RELEASE_0_4 {
-        return Vec::new();
-    }
     let may_hold =
         |store: &&Store| !store.is_read_only && !state.stores_without_registry.contains(&store.name);
     let originals = state.backup_stores.values().filter(|s| !state.store_copies.contains_key(&s.name));

@@ -1,7 +1,6 @@
 //! Decides whether a store may use S3's server-side encryption. Every writer must be able to send the header.
 
 use super::{S3, Store, copy};
-use crate::cluster::version::RELEASE_0_4;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
@@ -48,13 +47,6 @@ pub fn recovered(state: &State, store: &Store, url: &str, mut given: S3) -> Resu
     if let Some(known) = known.filter(|_| !given.is_encrypted()) {
         given.sse_s3 = known.sse_s3;
         given.sse_kms_key_id.clone_from(&known.sse_kms_key_id);
-    }
-    if given.is_encrypted() && state.cluster.version < RELEASE_0_4 {
-        return Err(
-            "the registry's backup is older than release 0.4, which added server-side encryption; recover \
-                    without that option, then set it with `reeve backup store add`"
-                .to_owned(),
-        );
     }
     if given.sse_s3 && store.pitr_days > 0 {
         return Err(format!(

@@ -24,7 +24,7 @@ pub const CAPABILITY: &str = "base_backup_requests";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bases {
-    /// Oldest first. Empty while the primary's agent is from release 0.3 or earlier.
+    /// Oldest first. Empty until the primary's agent has reported them.
     pub list: Vec<Base>,
     /// The labels of the base backups that a restore or a verification could not read.
     pub damaged: BTreeSet<String>,

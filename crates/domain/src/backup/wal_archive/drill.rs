@@ -11,7 +11,6 @@ use super::{Archive, ArchiveRef};
 use crate::backup::restore::{Point, Source};
 use crate::backup::take::{self, Take};
 use crate::backup::{self, BackupRef, Failure, policy, schedule};
-use crate::cluster::version;
 use crate::group::Group;
 use crate::ids::{OperationId, Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Workflow};
@@ -153,9 +152,6 @@ pub fn failure<'a>(state: &'a State, group: &Group) -> Option<&'a (TenantId, Fai
 
 /// The tenants to drill now: one for each group whose drill is due.
 pub fn due(state: &State, now: Stamp) -> Vec<&TenantId> {
-    if state.cluster.version < version::RELEASE_0_4 {
-        return Vec::new();
-    }
     let every_ms = state.backup_policy.unwrap_or_default().drill_every_ms;
     let is_due = |group: &&Group| {
         super::written(state, group).is_some_and(|archive| {

@@ -100,7 +100,7 @@ pub struct Load {
     /// The services' sessions that are idle in a transaction that began over two minutes ago.
     pub idle_transactions: u32,
     /// The time since the application's login last had a session that is not known to follow a rotation. It is at most
-    /// the time for which the agent has watched this primary. `None` if the agent is too old to look.
+    /// the time for which the agent has watched this primary. `None` if the agent did not look.
     pub unknown_session_age_s: Option<u64>,
     /// Only a primary measures sizes.
     pub size_bytes: Option<u64>,
@@ -129,7 +129,7 @@ pub struct Report {
     /// is known.
     pub connection_limit: u32,
     pub databases: BTreeMap<TenantId, Load>,
-    /// `None` if the agent is too old to look for them, or if its queries failed.
+    /// `None` if the agent's queries failed.
     pub holders: Option<Holders>,
 }
 

@@ -52,7 +52,7 @@ impl Window {
 pub struct MemberPoints {
     /// The points of five minutes.
     pub day: Vec<Point>,
-    /// The points of 30 seconds. An agent has none from before its last start, and an agent of release 0.3 has none.
+    /// The points of 30 seconds. An agent has none from before its last start.
     pub recent: Vec<Point>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{EDIT_CAPABILITY, PER_GROUP_MAX, Stream, has_streams};
+use super::{PER_GROUP_MAX, Stream, has_streams};
 use crate::group::{Group, Member};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -81,9 +81,6 @@ fn missing_slot(
     Some(match synced {
         Some(synced) if synced.contains(slot) => return None,
         None => format!("it does not report as a standby; see `reeve group get {group}`"),
-        Some(_) if !member.facts.steps.contains(EDIT_CAPABILITY) => {
-            "its agent does not copy replication slots; upgrade it".to_owned()
-        }
         Some(_) if running(member, "hot_standby_feedback") == Some("off") => format!(
             "it cannot copy replication slots while hot_standby_feedback is off; \
              run `reeve group config unset {group} hot_standby_feedback`"

@@ -3,7 +3,7 @@
 use super::{Outcome, TenantResult};
 use crate::group::Member;
 use crate::group::external::features::{self, Feature};
-use crate::group::integrity::{CAPABILITY, Reports};
+use crate::group::integrity::Reports;
 use crate::ids::Stamp;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
@@ -47,10 +47,8 @@ pub fn verdict(
         return failed(NOT_CHECKED, &why);
     }
     let answer = |member: &Member| {
-        if !member.facts.steps.contains(CAPABILITY) {
-            return Answer::NotChecked(
-                member.never_reported(state).unwrap_or_else(|| "its agent is too old".to_owned()),
-            );
+        if let Some(why) = member.never_reported(state) {
+            return Answer::NotChecked(why);
         }
         if state.is_silent(&member.name) {
             return Answer::NotChecked("its agent does not report".to_owned());

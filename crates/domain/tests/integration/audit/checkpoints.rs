@@ -79,7 +79,6 @@ fn only_a_fleet_that_has_changed_gets_checkpoints() {
     assert_eq!(after(&mut world, 0), (true, true));
 
     world.state.cluster.version = 9;
-    assert!(!after(&mut world, 0).0);
     assert!(matches!(
         send(&mut world, CheckpointCommand::Request),
         Err(Refusal::ClusterVersionTooLow { .. })

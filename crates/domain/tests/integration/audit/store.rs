@@ -149,7 +149,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
     let caveats =
         |reports: &Reports, ids: &[_]| reports::not_searched(&world.state, reports, ids, now).join("\n");
     assert_eq!(caveats(&with(&|_| ()), &[tenant(1)]), "");
-    assert!(caveats(&with(&|_| ()), &[]).contains("of eu-1, whose agent is too old"));
+    assert!(caveats(&with(&|_| ()), &[]).contains("of eu-1, which has not reported"));
     assert!(caveats(&with(&|r| r.has_backlog = true), &[tenant(1)]).contains("of vn-1, which has more"));
     assert!(caveats(&Reports::default(), &[tenant(1)]).contains("of vn-1, which has not reported"));
 }

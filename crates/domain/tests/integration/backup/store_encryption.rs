@@ -1,4 +1,4 @@
-//! Tests which stores may use S3's server-side encryption, and which stores need cluster version 12.
+//! Tests which stores may use S3's server-side encryption.
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::store::{self, S3, encryption};
@@ -48,7 +48,7 @@ fn a_recovery_keeps_the_encryption_of_a_known_bucket() {
         (RELEASE_0_4, "s3://backups", S3::default(), Some(kms())),
         (RELEASE_0_4, "s3://moved", S3::default(), Some(S3::default())),
         (RELEASE_0_4, "s3://moved", sse_s3(), None),
-        (RELEASE_0_4 - 1, "s3://moved", kms(), None),
+        (RELEASE_0_4 - 1, "s3://moved", kms(), Some(kms())),
     ] {
         world.state.cluster.version = cluster_version;
         assert_eq!(encryption::recovered(&world.state, &store, url, given).ok(), expected, "{url}");

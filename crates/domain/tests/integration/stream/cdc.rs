@@ -592,23 +592,21 @@ fn a_warning_names_the_standby_that_is_not_ready_and_the_remedy() {
     done(&mut world, create(own(1)));
     done(&mut world, news(&id(1), 1, ReportBody::Position(at(5, 1))));
     let (world, slot) = (world.with_standbys(), format!("reeve_{}_1", id(1)));
-    // Columns: the primary's PostgreSQL version, a setting of the standby vn-2, whether vn-2's agent is up to date,
-    // whether vn-2 has the replication slot, and the expected warning.
-    for (version, setting, is_current, has_slot, expected) in [
-        ("16.4", None, true, false, None),
-        ("18.1", None, true, true, None),
-        ("18.1", None, true, false, Some("has not copied")),
-        ("18.1", None, false, false, Some("upgrade it")),
-        ("18.1", Some(("hot_standby_feedback", "off")), true, false, Some("config unset")),
-        ("16.4", Some(("wal_level", "replica")), true, false, Some("group restart vn-1")),
-        ("16.4", Some(("wal_level", "logical")), true, false, None),
-        ("16.4", Some(("max_replication_slots", "10")), true, false, Some("slots = 10")),
+    // Columns: the primary's PostgreSQL version, a setting of the standby vn-2, whether vn-2 has the
+    // replication slot, and the expected warning.
+    for (version, setting, has_slot, expected) in [
+        ("16.4", None, false, None),
+        ("18.1", None, true, None),
+        ("18.1", None, false, Some("has not copied")),
+        ("18.1", Some(("hot_standby_feedback", "off")), false, Some("config unset")),
+        ("16.4", Some(("wal_level", "replica")), false, Some("group restart vn-1")),
+        ("16.4", Some(("wal_level", "logical")), false, None),
+        ("16.4", Some(("max_replication_slots", "10")), false, Some("slots = 10")),
     ] {
         let mut group = world.state.groups[&name("vn-1")].clone();
         group.members.truncate(2);
         group.members[0].facts.postgres_version = version.to_owned();
         let facts = &mut group.members[1].facts;
-        facts.steps.extend(is_current.then(|| cdc::EDIT_CAPABILITY.to_owned()));
         let pending = |(name, running): (&str, &str)| {
             let status = SettingStatus {
                 state: SettingState::PendingRestart,

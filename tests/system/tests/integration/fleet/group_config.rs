@@ -97,17 +97,12 @@ async fn locales(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks how the commands treat agents that are too old to support group settings, restarts and locales. The fake
-/// agents imitate agents of the previous release.
+/// Checks that a restart and a locale are refused for an agent that has not reported support for them, as a fake agent
+/// has not.
 async fn old_agents(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let _agents = fake_agent::region(fleet, "eu", 1).await?;
-    for (command, code) in [
-        ("group config set eu-1 work_mem=8MB", 4),
-        ("group config get eu-1", 0),
-        ("group restart eu-1", 2),
-        ("tenant create charite --region eu --locale de-DE", 2),
-    ] {
-        expect(admin, command, code, "eu-1 is too old")?;
+    for command in ["group restart eu-1", "tenant create charite --region eu --locale de-DE"] {
+        expect(admin, command, 2, "eu-1 is too old")?;
     }
     Ok(())
 }

@@ -159,8 +159,8 @@ fn without_position(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Fails if any member reports one of the new values as rejected or overridden, or if a member's agent is too old to
-/// apply settings. A value that only needs a restart is not a failure.
+/// Fails if any member reports one of the new values as rejected or overridden. A value that only needs a restart is
+/// not a failure.
 fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     let group = &config.group;
     for (member, setting) in config.rows().filter(|(_, setting)| setting.wanted.is_some()) {
@@ -173,8 +173,6 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
                 "the previous value stays in effect; set another value, or run `reeve group config unset {group} {name}`"
             )),
             State::Overridden => failure(Exit::Conflict, &setting.message),
-            State::Unsupported => failure(Exit::Conflict, "its agent is too old to apply settings")
-                .fix(format!("upgrade agent {agent}; it then applies the stored settings")),
         });
     }
     Ok(())

@@ -18,7 +18,7 @@ pub struct GroupConfig {
 #[derive(Clone, Debug, Serialize)]
 pub struct Member {
     pub name: String,
-    /// False for an agent that is too old to apply settings.
+    /// Always true. It is part of the released JSON output.
     pub supported: bool,
     /// The member has not applied the group's latest settings yet.
     pub behind: bool,
@@ -46,7 +46,6 @@ pub enum State {
     Overridden,
     /// The agent has not reported on this value yet.
     Waiting,
-    Unsupported,
     /// The agent reported on this value, but then stopped sending heartbeats.
     Unknown,
 }
@@ -59,7 +58,6 @@ impl State {
             State::Rejected => "rejected",
             State::Overridden => "overridden",
             State::Waiting => "waiting for agent",
-            State::Unsupported => "unsupported",
             State::Unknown => "unknown",
         }
     }
@@ -94,14 +92,8 @@ impl GroupConfig {
         let mut notes: Vec<String> = explained
             .map(|(member, setting)| format!("{} on {}: {}", setting.name, member.name, setting.message))
             .collect();
-        for Member { name, supported, restart_requested, .. } in &self.members {
-            if !supported {
-                notes.push(format!(
-                    "Agent {name} is too old to apply settings. It applies them once it is upgraded."
-                ));
-            } else if *restart_requested {
-                notes.push(format!("Agent {name} has not done the requested restart yet."));
-            }
+        for member in self.members.iter().filter(|member| member.restart_requested) {
+            notes.push(format!("Agent {} has not done the requested restart yet.", member.name));
         }
         let is_requested = self.members.iter().any(|member| member.restart_requested);
         if !is_requested && self.rows().any(|(_, setting)| setting.state == State::PendingRestart) {
@@ -114,7 +106,6 @@ impl GroupConfig {
 impl Member {
     fn new(config: &v1::GroupConfig, wire: &v1::MemberConfig) -> Member {
         let member = wire.member.clone().unwrap_or_default();
-        let supported = wire.status.is_some() || member.state() == v1::member::State::Joining;
         let status = wire.status.clone().unwrap_or_default();
         let names = config.settings.iter().map(|s| &s.name).chain(status.settings.iter().map(|s| &s.name));
         let setting = |name: &String| {
@@ -125,7 +116,6 @@ impl Member {
             // latest revision, because that revision may have unset the setting.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
-                _ if !supported => State::Unsupported,
                 Some(_) if member.silent => State::Unknown,
                 Some(v1::setting_status::State::Applied) => State::Applied,
                 Some(v1::setting_status::State::PendingRestart) => State::PendingRestart,
@@ -144,7 +134,7 @@ impl Member {
         Member {
             settings: names.collect::<BTreeSet<_>>().into_iter().map(setting).collect(),
             name: member.name,
-            supported,
+            supported: true,
             behind: status.revision != config.revision,
             restart_requested: status.restart_revision < config.restart_revision,
             last_seen_ms: member.last_seen.map(ago_ms),

@@ -55,7 +55,7 @@ FIRST_STEPS = (
             "reeve schema push app prisma/migrations",
             "reeve tenant create acme --region vn --channel app",
         ),
-        values={"cho-ray": "acme", "~/shop/": ""},
+        values={"cho-ray": "acme", "~/ehr/": ""},
         before={"schema push": "add_column 20260102000000 phone"},
     ),
     Page("docs/isolation.md"),

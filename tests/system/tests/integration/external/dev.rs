@@ -35,13 +35,13 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     let commands = lines.filter(|line| line.starts_with("$ ") || line.starts_with("make "));
     let commands: Vec<&str> = commands.map(|line| line.trim_start_matches("$ ")).collect();
     let [
-        "make dev SCHEMA=~/shop/prisma/migrations",
+        "make dev SCHEMA=~/ehr/prisma/migrations",
         path,
         list,
         tables,
         url,
         ..,
-        "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/shop/prisma/migrations ARGS='--tenants 1'",
+        "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/ehr/prisma/migrations ARGS='--tenants 1'",
     ] = commands[..]
     else {
         anyhow::bail!("the commands in the quickstart differ from the expected ones: {commands:?}");

@@ -2,6 +2,7 @@
 
 pub mod audit_reason;
 pub mod audit_segment;
+pub mod backoff;
 mod canonical;
 pub mod codec;
 pub mod error;

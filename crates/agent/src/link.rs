@@ -15,13 +15,13 @@ use reeve_client::grpc::{AnsweredBy, Api};
 use reeve_convert as convert;
 use reeve_convert::time::length;
 use reeve_domain::TenantId;
-use reeve_domain::backoff::Backoff;
 use reeve_domain::backup::store;
 use reeve_domain::machine::operation::declaration::{RunsOn, Timeout};
 use reeve_host::encryption::Detector;
 use reeve_host::liveness::Liveness;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, Status};
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{

@@ -15,12 +15,12 @@ use std::{
 };
 
 use reeve_pki::connector::MESSAGE_BYTES_MAX;
+use reeve_proto::backoff;
 use reeve_proto::server_ca::ExternalCas;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::watch_response::Event;
 use reeve_proto::v1::{WatchRequest, WatchResponse};
 use reeve_types::TenantId;
-use reeve_types::backoff;
 use tokio::sync::watch::Sender;
 use tonic::Code;
 

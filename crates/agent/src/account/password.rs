@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use reeve_database::Error;
-use reeve_domain::backoff;
+use reeve_proto::backoff;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use zeroize::Zeroizing;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use reeve_database::Error;
 use reeve_database::cdc::envelope::{self, Batch, EditStage, EventId, Payload};
 use reeve_database::cdc::{Stop, slots};
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::StreamState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -14,7 +14,7 @@ use reeve_database::cdc::changes::{Catalog, Changes};
 use reeve_database::cdc::envelope::Batch;
 use reeve_database::cdc::polling::{self, Poller};
 use reeve_database::cdc::{RESEND_SUFFIX, Stop};
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
 use reeve_domain::TenantId;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

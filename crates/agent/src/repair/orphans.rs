@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use reeve_database::isolation::AllowedObjects;
 use reeve_domain::TenantId;
-use reeve_domain::backoff::Backoff;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
+use reeve_proto::backoff::Backoff;
 use tokio::time::Instant;
 
 /// Tracks, for each deleted tenant, how long the registry has known about its leftovers. Also tracks failed removals.

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
-use reeve_domain::backoff::Backoff;
 use reeve_host::pitr::Pitr;
 use reeve_host::{Mode, store};
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::{BackupRef, StoreCopyOrder, StoreCopyReport};
 use reeve_storage::backup::{check_mounted, create_key, deletion, holds, missing_key, read_key, start_copy};
 use reeve_storage::store::{Store, StoreError};

@@ -11,8 +11,8 @@ mod files;
 use std::time::{Duration, SystemTime};
 
 use reeve_pki::{Credentials, KeyRequest, Kind, bundle};
+use reeve_proto::backoff::jittered;
 use reeve_proto::v1::{CheckCertificateRequest, RenewCertificateRequest};
-use reeve_types::backoff::jittered;
 use tonic::Request;
 
 pub use self::files::IdentityFiles;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use reeve_proto::backoff::{Backoff, jittered};
 use reeve_proto::v1::AcknowledgeCredentialRequest;
-use reeve_types::backoff::{Backoff, jittered};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     time::{Instant, sleep, sleep_until},

@@ -16,7 +16,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
-use reeve_domain::backoff;
+use reeve_proto::backoff;
 use reeve_proto::internal::v1 as wire;
 use sha2::{Digest, Sha256};
 use tonic::Code;

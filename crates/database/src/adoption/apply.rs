@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use sqlx::PgConnection;
 
 use super::REFUSED;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use reeve_storage::backup::Table;
 use sha2::{Digest, Sha256};
 use sqlx::postgres::PgConnectOptions;

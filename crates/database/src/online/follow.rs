@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use reeve_domain::backoff::Backoff;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::{MovePhase, MoveProgress};
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::Instant;

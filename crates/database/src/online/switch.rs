@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use reeve_domain::backoff::Backoff;
 use reeve_domain::relocation::online::plan::PAUSE_TOO_LONG;
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::{MovePhase, MoveProgress, ReplicaIdentity};
 use sqlx::{AssertSqlSafe, PgConnection};
 use tokio::time::{Instant, sleep, timeout};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use reeve_domain::TenantId;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::error::Error;

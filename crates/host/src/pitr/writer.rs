@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use reeve_convert::time::from_micros;
 use reeve_database::Error;
-use reeve_domain::backoff::Backoff;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::{BaseBackupReport, TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
 use reeve_storage::backup::Expected;
 use reeve_storage::backup::pgbackrest::ROOT;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::time::Instant;

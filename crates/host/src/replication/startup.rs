@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use reeve_client::grpc::Api;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::{MemberRole, ReplicationReport};
 use tokio::time::{Instant, sleep};
 use tracing::warn;

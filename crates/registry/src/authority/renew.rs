@@ -5,8 +5,8 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::backoff::Backoff;
 use reeve_pki::{Credentials, ExpectedNode, KeyRequest, Tuning, bundle, channel, connector};
+use reeve_proto::backoff::Backoff;
 use reeve_proto::v1::ca_service_client::CaServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::{CheckCertificateRequest, RenewNodeRequest};

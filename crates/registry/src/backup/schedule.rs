@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use reeve_convert::time;
-use reeve_domain::backoff;
 use reeve_domain::machine::audit_resource::AuditResource;
 use reeve_domain::machine::command::AuditOnly;
 use reeve_domain::{Command, Revision, State};
+use reeve_proto::backoff;
 use reeve_storage::store::{Reason, StoreError, error_chain};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

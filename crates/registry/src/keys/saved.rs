@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use reeve_domain::backoff::Backoff;
 use reeve_domain::cluster::keys::{Provider, Ring};
+use reeve_proto::backoff::Backoff;
 use reeve_storage::files;
 use sd_notify::NotifyState;
 use tracing::warn;

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use reeve_consensus::threads;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

@@ -16,10 +16,10 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use reeve_domain::backoff;
 use reeve_domain::ids::AlertId;
 use reeve_domain::monitoring::alert::{self, Alert, MarkDelivered};
 use reeve_domain::{Command, Revision, State};
+use reeve_proto::backoff;
 use reeve_storage::http_client::{self, RequestError};
 use reeve_storage::webhook;
 use reqwest::StatusCode;

@@ -32,7 +32,7 @@ const CRATES: [(&str, &str); 37] = [
     ("crates/cli-core", "domain storage proto client"),
     ("crates/import", "domain pki client schema database cli-core"),
     ("crates/installer", "domain pki storage proto client bootstrap local cli-core"),
-    ("crates/pool", "domain pki client cli-core"),
+    ("crates/pool", "pki proto client cli-core"),
     ("crates/server-restore", "storage"),
     ("crates/load-generator", "pki proto client"),
     ("crates/local", "pki storage proto convert client schema bootstrap"),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_domain::TenantId;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::checks::isolation::TenantSource;

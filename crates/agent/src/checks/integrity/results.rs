@@ -321,7 +321,7 @@ impl Record {
 
     fn due_at(&self, every_ms: u64) -> u64 {
         match (self.failures, self.checked) {
-            ((count @ 1.., at), _) => at + backoff::pause_ms(RETRY_MS, every_ms, count - 1),
+            ((count @ 1.., at), _) => at + backoff::doubled(RETRY_MS, every_ms, count - 1),
             (_, Some(checked)) => checked + every_ms,
             (_, None) => self.first_seen + FIRST_CHECK_MS.min(every_ms),
         }

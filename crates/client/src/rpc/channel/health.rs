@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use reeve_types::backoff;
+use reeve_proto::backoff;
 
 const REST_MIN: Duration = Duration::from_millis(200);
 const REST_MAX: Duration = Duration::from_secs(10);

@@ -32,8 +32,8 @@ use futures::future::{Either, select};
 use http_body_util::{BodyExt, Full, Limited};
 use parking_lot::Mutex;
 use reeve_pki::{Connector, Tuning};
+use reeve_proto::backoff::{Backoff, jittered};
 use reeve_proto::error::info;
-use reeve_types::backoff::{Backoff, jittered};
 use tonic::{
     Code, ConnectError, Status,
     body::Body,

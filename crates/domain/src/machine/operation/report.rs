@@ -454,7 +454,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     }
     // The delay doubles from 250 ms up to 8 s. That is short enough for a user who is waiting, and long enough for a
     // server to restart.
-    let pause_ms = backoff::pause_ms(250, 8_000, step.tries().saturating_sub(1));
+    let pause_ms = backoff::doubled(250, 8_000, step.tries().saturating_sub(1));
     let begin = at.plus_millis(pause_ms);
     step.open_again(begin, if undoing { Direction::Undo } else { Direction::Forward });
     operation.wait = Some(Wait::Until(begin));

@@ -122,7 +122,7 @@ impl Delivery {
         self.progress.scanned = self.progress.scanned.max(position);
         self.has_just_failed = outcome != Outcome::Delivered;
         let rejections = self.retries.remove(subject).map_or(0, |(rejections, _)| rejections);
-        let due = now.plus_millis(backoff::pause_ms(FIRST_PAUSE_MS, REJECTED_PAUSE_MAX_MS, rejections));
+        let due = now.plus_millis(backoff::doubled(FIRST_PAUSE_MS, REJECTED_PAUSE_MAX_MS, rejections));
         let (error, retry, pause_ms) = match outcome {
             Outcome::Delivered => {
                 self.outages = 0;
@@ -135,7 +135,7 @@ impl Delivery {
                 (error, (rejections + 1, due), AFTER_REJECTION_MS)
             }
             Outcome::Unavailable { error, retry_after_ms } => {
-                let pause_ms = backoff::pause_ms(FIRST_PAUSE_MS, OUTAGE_PAUSE_MAX_MS, self.outages);
+                let pause_ms = backoff::doubled(FIRST_PAUSE_MS, OUTAGE_PAUSE_MAX_MS, self.outages);
                 // On the first failure of an outage, the endpoint may be failing only for this event. Count the
                 // failure as a rejection too. That delays the event's retry, so other subjects go first.
                 let retry = match self.outages {

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use reeve_database::Error;
-use reeve_domain::backoff::Backoff;
+use reeve_proto::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};

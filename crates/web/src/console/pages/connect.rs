@@ -84,7 +84,7 @@ mod tests {
     fn imports_and_addresses_in_snippets_match_the_manuals() {
         let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");
         for (source, page) in [
-            (NESTJS, "node.md"),
+            (NESTJS, "../start/connect.md"),
             (NODE, "node.md"),
             (PYTHON, "python.md"),
             (RUST, "rust.md"),

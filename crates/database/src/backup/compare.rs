@@ -57,7 +57,7 @@ impl Source<'_> {
                 compare_counts(expected, &found, &relations, differences);
                 differences.unchecked.push(
                     match (self.manifest, has_hashes) {
-                        (None, _) => "definitions and rows, because an uploaded dump has no manifest",
+                        (None, _) => "whether the loaded definitions and rows equal the source's",
                         (_, false) => {
                             "definitions and the rows' values, which a backup of release 0.1 did not record"
                         }
@@ -94,7 +94,7 @@ impl Source<'_> {
                 return Ok(MASKED.to_owned());
             }
             (Some(_), None) => return Ok("the row counts match the backup".to_owned()),
-            (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
+            (None, _) => return Ok("every definition and row loaded without an error".to_owned()),
         };
         let mut session = connect(&server.bulk_options(DUMP_ROLE, database)).await?;
         let from = manifest.postgres_version.as_str();

@@ -26,6 +26,8 @@ pub struct Properties {
     pub warnings: Vec<String>,
     /// The source's sessions may have had another time zone than the tenant gets, and the user has chosen none.
     pub is_time_zone_unknown: bool,
+    /// Whether the database sets `default_transaction_read_only`. The tenant does not get that setting.
+    pub is_read_only: bool,
     /// Names the zones, if the reason is that they differ.
     pub time_zone_conflict: Option<String>,
     /// The settings that change what SQL means for single roles, and that the tenant does not get.
@@ -199,7 +201,7 @@ impl Properties {
             self.settings.insert(name, value);
         } else if name == "default_transaction_read_only" {
             // An operator, or an import, stops a source's writes with it.
-            self.warn(&format!("the database setting {name} is not kept"));
+            self.is_read_only = !matches!(value.to_ascii_lowercase().as_str(), "off" | "false" | "no" | "0");
         } else {
             self.profile.settings.push(Setting::of_database(&name, &value));
         }

@@ -423,7 +423,6 @@ fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
         ("CREATE DATABASE a LOCALE = 'C.UTF-8';", None, "time zone"),
         ("CREATE DATABASE a LC_COLLATE = 'de_DE@euro';", Some("de-DE"), "time zone"),
         ("ALTER DATABASE a CONNECTION LIMIT = 5;", None, "--connections"),
-        ("ALTER DATABASE a SET default_transaction_read_only TO 'on';", None, "read_only is not kept"),
         ("ALTER ROLE app IN DATABASE a SET work_mem TO '1GB';", None, "work_mem of role app"),
         ("CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;", None, "will not find these schemas"),
         ("SET default_tablespace = fast;", None, "tablespaces (public.t)"),
@@ -432,6 +431,13 @@ fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
         let found = Properties::of(&open(format!("{sql} CREATE TABLE t ();"), None).unwrap(), None, &[]);
         assert_eq!(found.locale.as_deref(), locale, "{sql}");
         assert!(found.warnings.iter().any(|one| one.contains(warning)), "{sql}: {:?}", found.warnings);
+    }
+    for (value, is_read_only) in [("on", true), ("off", false)] {
+        let sql =
+            format!("ALTER DATABASE a SET default_transaction_read_only TO '{value}'; CREATE TABLE t ();");
+        let found = Properties::of(&open(sql, None).unwrap(), None, &[]);
+        assert_eq!(found.is_read_only, is_read_only);
+        assert!(found.profile.settings.is_empty() && !found.warnings.concat().contains("read_only"));
     }
 }
 

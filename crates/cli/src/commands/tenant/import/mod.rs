@@ -28,7 +28,7 @@ use reeve_schema::roles::RoleMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
-use self::origin::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID};
+use self::origin::{IMPORTED_FROM, REHEARSAL_OF, SOURCE_ID, Tenants};
 use super::create::{self, Create};
 use super::databases::Selection;
 use crate::args::differences::DifferencesArgs;
@@ -60,7 +60,7 @@ const FOR_ONE: [&str; 6] = ["slug", "domain", "header", "subject", "display_name
     mut_arg("locale", |arg| arg.help(
         "ICU locale for sorting text, such as vi-VN, or C to sort by code point. The default is the dump's locale"
     )),
-    after_help = "Examples:\n  reeve tenant import cho-ray --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and the import fails if it takes writes meanwhile.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported."
+    after_help = "Examples:\n  reeve tenant import cho-ray --from cho-ray.dump --schema-version 3\n  reeve tenant import cho-ray --from cho-ray.sql.gz --dry-run\n  PGPASSWORD=... reeve tenant import cho-ray --from postgresql://app@old.example/ehr\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --follow --switch manual\n  reeve tenant import --from postgresql://app@old.example --databases 'ehr_*' --follow --migrate\n  reeve tenant import cho-ray --from postgresql://app@old.example/ehr --go-back\n\nThe dump is loaded as the tenant's own migration role. --dry-run reads the whole dump, loads it without its rows into a scratch database, and reports anything that would not be kept. A live database is read with this machine's pg_dump. Without --follow, that database is not changed, and the import fails if it takes writes meanwhile.\n\nWith --follow, the command first lists what it needs on the source and what it will create there. It keeps the copy current until the switch, which closes the source to all sessions. The command must keep running until the switch; if it is stopped earlier, the import is undone. It continues when its terminal closes.\n\nWith --databases or --list, a repeated command skips the databases that are already imported, and fails for any of them that was written since."
 )]
 pub struct Import {
     /// A dump file, - for standard input, or a postgresql:// URL
@@ -142,7 +142,10 @@ async fn one(mut import: Import, session: &Session) -> Result<Option<u64>, Failu
     }
     let imported = match import.following.follow {
         true => Box::pin(follow::run(&mut import, session)).await?,
-        false => Box::pin(import.load(session)).await?,
+        false => match Box::pin(import.load(session)).await {
+            Ok(imported) => imported,
+            Err(failure) => return Err(Box::pin(import.explain_taken_slug(failure, session)).await),
+        },
     };
     let Some(operation) = imported else {
         return Ok(None);
@@ -164,11 +167,34 @@ impl Import {
         if self.rehearse { REHEARSAL_OF } else { IMPORTED_FROM }
     }
 
-    /// Warns that `--migrate` can prevent `--go-back`, unless the source is known to have every migration. Without
-    /// `--schema-version`, only the agent learns the source's version.
+    /// Advises a deletion if a rehearsal failed because an earlier one has its slug, and has not gone live.
+    async fn explain_taken_slug(&self, failure: Failure, session: &Session) -> Failure {
+        if !self.rehearse || failure.reason != Some(ErrorReason::ClaimTaken) {
+            return failure;
+        }
+        let Ok(tenants) = Tenants::fetch(session).await else {
+            return failure;
+        };
+        let slug = &self.create.slug;
+        let is_rehearsal = |tenant: &v1::Tenant| {
+            tenant.slug == *slug
+                && tenant.labels.contains_key(REHEARSAL_OF)
+                && tenants.copy(&tenant.id).is_some_and(|copy| !copy.live)
+        };
+        if !tenants.all.iter().any(is_rehearsal) {
+            return failure;
+        }
+        failure.fix(format!(
+            "delete the earlier rehearsal with `reeve tenant delete {slug} --no-backup --confirm {slug}`"
+        ))
+    }
+
+    /// Warns that `--migrate` can prevent `--go-back`, which reopens the source that `--follow` closes. There is no
+    /// warning if the source is known to have every migration. Without `--schema-version`, only the agent learns the
+    /// source's version.
     async fn warn_of_migrations(&mut self, session: &Session) -> Result<(), Failure> {
-        let can_go_back = self.from.contains("://") && !self.rehearse && !self.following.clean_up;
-        if !self.finishing.migrate || !can_go_back {
+        let closes_source = self.following.follow && !self.following.clean_up;
+        if !self.finishing.migrate || !closes_source {
             return Ok(());
         }
         self.create.choose_defaults(session).await?;
@@ -197,6 +223,9 @@ impl Import {
         if self.create.trial.dry_run {
             return self.dry_run(dump, order, &channel, session).await.map(|()| None);
         }
+        if let Some(fingerprint) = source.as_ref().and_then(writes::Source::fingerprint) {
+            self.create.add_label(writes::SOURCE_ROWS, fingerprint);
+        }
         let operation = wait::started(create::start(&self.create, 0, Some(order), session).await?)?;
         let id = operation.id.clone();
         self.upload(dump, &id, session).await?;
@@ -216,6 +245,7 @@ impl Import {
         }
         if let Some(source) = &source {
             Box::pin(source.check_again(&id, session)).await?;
+            session.print_note("checked: the source took no write during the import");
         }
         Ok(Some(ended))
     }
@@ -256,6 +286,9 @@ impl Import {
         // The value of a custom setting may be a secret.
         for setting in &properties.profile.settings {
             session.print_note(&format!("database setting: {}", setting.name.escape_debug()));
+        }
+        if properties.is_read_only {
+            session.print_note("the source is read-only; the tenant will accept writes");
         }
         for warning in &properties.warnings {
             session.print_warning(&format!("warning: {warning}"));

@@ -4,16 +4,19 @@
 //! scan ─► begin the dump ─► compare ─► upload ─► compare ─► the tenant is active ─► compare
 //!                           refuses              undoes                             suspends
 //! ```
+//! The tenant keeps a fingerprint of the scan in a label, so that a repeated import can compare too.
 
 use reeve_client::v1;
 use reeve_domain::consequence::{Accepted, Consequence, Kind, some_names};
-use reeve_import::writes::TableStates;
+use reeve_import::writes::{Change, TableStates};
 
 use super::{Import, on_thread};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 use crate::{transfer, wait};
 
+/// The label that holds the fingerprint of the source's tables, as they were imported.
+pub(super) const SOURCE_ROWS: &str = "source-rows";
 const REASON: &str = "the source of its import may have taken writes";
 const FIX: &str =
     "stop the source's writers, or import with --follow; to do without the rows, add --accept-data-loss";
@@ -36,6 +39,10 @@ impl Source {
         }
         let before = read(&import.from).await;
         Some(Source { url: import.from.clone(), slug: import.create.slug.clone(), before })
+    }
+
+    pub(super) fn fingerprint(&self) -> Option<String> {
+        self.before.as_ref().map(TableStates::fingerprint)
     }
 
     /// Call this before the tenant is created. Returns `None` if the user has accepted the loss.
@@ -103,6 +110,33 @@ impl Source {
     fn not_imported(&self, failure: Failure) -> Failure {
         failure.doing(format!("{} was not imported", self.slug)).fix(FIX)
     }
+}
+
+/// Fails if the source at `url` was written since `tenant` was imported from it. Returns the reason if that cannot be
+/// checked.
+pub(super) async fn check_since_import(
+    tenant: &v1::Tenant,
+    url: &str,
+) -> Result<Option<&'static str>, Failure> {
+    let Some(fingerprint) = tenant.labels.get(SOURCE_ROWS) else {
+        return Ok(Some("later writes, because the tenant has no record of its source's rows"));
+    };
+    let Some(now) = read(url).await else {
+        return Ok(Some("later writes, because psql could not read the source"));
+    };
+    let why = match now.change_since(fingerprint) {
+        None => return Ok(None),
+        Some(Change::Written(tables)) => format!("the tenant lacks the writes in {}", some_names(tables)),
+        Some(Change::WrittenAmong(tables)) => {
+            format!("the tenant lacks the writes in one or more of {}", some_names(tables))
+        }
+        Some(Change::OtherTables) => "a table was created, dropped or renamed there".to_owned(),
+    };
+    let slug = &tenant.slug;
+    Err(Failure::new(Exit::Conflict, format!("the source of {slug} was written after its import"), why).fix(format!(
+        "stop the source's writers. If {slug} is not in use yet, run `reeve tenant delete {slug}` and import it \
+         again. Otherwise copy those writes by hand, and leave the database out with --exclude"
+    )))
 }
 
 async fn read(url: &str) -> Option<TableStates> {

@@ -30,6 +30,7 @@ async fn a_database_is_imported_while_it_takes_writes() -> Result<()> {
     old.create_customer("")?;
     needs_are_listed_with_their_remedies(&app, &old).await.context("needs")?;
     a_rehearsal_keeps_the_tables_own_identities(&app, &old).await.context("rehearsal")?;
+    writes::a_repeated_import_notices_later_writes(&app, &old).context("repeated")?;
     no_write_is_lost(&app, &old, import(&app, "acme", &old.url(), "--switch manual")).await?;
     app.expect("isolation scan --all", 0, &[])?;
     app.expect("schema drift app --tenant acme", 0, &[])?;
@@ -158,6 +159,7 @@ async fn a_rehearsal_keeps_the_tables_own_identities(app: &Channel<'_>, old: &Ol
         old.url()
     );
     Running::start(&mut app.admin.command(&words))?.expect(0, &["is a copy"]).await?;
+    app.expect(&words, 4, &["CLAIM_TAKEN", "delete the earlier rehearsal"])?;
     app.expect("tenant get acme-test -o json", 0, &["source-id"])?;
     app.expect_sql("acme-test", "SELECT count(*) FROM pg_class WHERE relreplident = 'f'", "0").await?;
     app.expect(&format!("op cancel {id}"), 0, &[])?;

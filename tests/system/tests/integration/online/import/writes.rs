@@ -26,6 +26,24 @@ fn words(slug: &str, old: &OldServer) -> String {
     format!("tenant import {slug} --region vn --channel app --schema-version 1 --from {}", old.url())
 }
 
+pub(super) fn a_repeated_import_notices_later_writes(app: &Channel<'_>, old: &OldServer) -> Result<()> {
+    let server = old.url().replace(&format!("/{DATABASE}"), "");
+    let import = format!(
+        "tenant import --from {server} --databases {DATABASE} --region vn --channel app --schema-version 1"
+    );
+    let first = app.expect(&format!("{import} --migrate"), 0, &["Acme-1 acme-1 imported"])?;
+    ensure!(!first.contains("--go-back") && !first.contains("PAUSED"), "{first}");
+    old.sql(DATABASE, "VACUUM FREEZE")?;
+    let unchanged = app.expect(&import, 0, &["imported earlier"])?;
+    ensure!(!unchanged.contains("not checked"), "{unchanged}");
+
+    old.sql(DATABASE, "UPDATE event SET note = 'b'")?;
+    app.expect(&import, 1, &["lacks the writes in public.event fix:", "reeve tenant delete acme-1"])?;
+    // A tenant that release 0.4 imported has no such label.
+    app.expect("tenant set acme-1 --unlabel source-rows", 0, &[])?;
+    app.expect(&import, 0, &["imported earlier; not checked: later writes"]).map(drop)
+}
+
 /// The importing role is no superuser.
 pub(super) async fn an_import_notices_writes_to_its_source(app: &Channel<'_>, old: &OldServer) -> Result<()> {
     let import = async |slug: &str, scan: &str, database: &str, write: &str, code: i32, text: &str| {
@@ -54,7 +72,7 @@ pub(super) async fn an_import_notices_writes_to_its_source(app: &Channel<'_>, ol
     ensure!(app.admin.json("tenant get late", 0)?["state"] == "suspended");
     app.expect("tenant resume late", 0, &[])?;
 
-    import("idle", "2", "postgres", "CREATE TEMPORARY TABLE other AS SELECT 1", 0, "").await?;
+    import("idle", "2", "postgres", "CREATE TEMPORARY TABLE other AS SELECT 1", 0, "took no write").await?;
     app.expect_sql("idle", "SELECT count(*) FROM event", "3").await?;
 
     let mut writer = PgConnection::connect(&old.url()).await?;

@@ -1,7 +1,7 @@
 //! `reeve tenant import --databases` and `--list`: runs the import for many databases of one server.
 //!
 //! Each database gets the same treatment as with a command of its own. What an earlier run imported is skipped, so the
-//! command can be repeated after a failure.
+//! command can be repeated after a failure. A skipped database fails if it was written since.
 
 mod report;
 
@@ -12,7 +12,7 @@ use reeve_import::follow::{self, Address, Database, with_database};
 
 use self::report::{Outcome, Report};
 use super::origin::{SOURCE_ID, has_label};
-use super::{Import, recover};
+use super::{Import, recover, writes};
 use crate::commands::tenant::databases::Chosen;
 use crate::driver::{Driver, Event};
 use crate::failure::{Exit, Failure};
@@ -91,11 +91,23 @@ async fn job(
         return Ok(Outcome::Skipped);
     }
     let is_done = |tenant: &v1::Tenant| is_imported(tenant, label, &origin, follows, closed_for);
-    if !all.go_back && !cleans_up && existing.as_ref().is_some_and(is_done) {
+    if !all.go_back
+        && !cleans_up
+        && let Some(tenant) = &existing
+        && is_done(tenant)
+    {
+        let not_checked = if all.rehearse {
+            Some("later writes; delete the rehearsal to repeat it")
+        } else if closed_for == Some(tenant.id.as_str()) {
+            // The import closed the source, so it has taken no write.
+            None
+        } else {
+            Signals::catch()?.or(writes::check_since_import(tenant, &from)).await?
+        };
         if !is_dry_run {
             Signals::catch()?.or(all.finishing.run(&one.slug, session)).await?;
         }
-        return Ok(Outcome::ImportedEarlier);
+        return Ok(Outcome::ImportedEarlier { not_checked });
     }
     if !all.go_back && !cleans_up && existing.is_some_and(|tenant| has_label(&tenant, label, &origin)) {
         let what = format!("{} already came from this database", one.slug);

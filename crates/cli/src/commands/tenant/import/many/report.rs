@@ -22,7 +22,10 @@ pub(super) enum Outcome {
     Imported {
         paused_ms: Option<u64>,
     },
-    ImportedEarlier,
+    ImportedEarlier {
+        /// Set if the source may have been written since, and says why that is not known.
+        not_checked: Option<&'static str>,
+    },
     /// A dry run found no obstacle.
     Checked,
     WentBack,
@@ -46,6 +49,8 @@ struct Row {
     tenant: String,
     state: String,
     paused_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_checked: Option<&'static str>,
     error: Option<String>,
     #[serde(skip)]
     exit: Option<Exit>,
@@ -70,6 +75,7 @@ impl Report {
                 tenant: one.slug.clone(),
                 state: WAITING.to_owned(),
                 paused_ms: None,
+                not_checked: None,
                 error: None,
                 exit: None,
                 phase: Some(receiver),
@@ -106,7 +112,10 @@ impl Report {
                 row.paused_ms = paused_ms;
                 "imported"
             }
-            Ok(Outcome::ImportedEarlier) => "imported earlier",
+            Ok(Outcome::ImportedEarlier { not_checked }) => {
+                row.not_checked = not_checked;
+                "imported earlier"
+            }
             Ok(Outcome::Checked) => "checked",
             Ok(Outcome::WentBack) => "went back",
             Ok(Outcome::CleanedUp) => "cleaned up",
@@ -155,19 +164,30 @@ impl Report {
 }
 
 impl Row {
+    fn state_text(&self) -> String {
+        match self.not_checked {
+            Some(what) => format!("{}; not checked: {what}", self.state),
+            None => self.state.clone(),
+        }
+    }
+
     fn line(&self) -> String {
         let paused = self.paused_ms.map(|ms| format!(", paused {}", short_time(ms))).unwrap_or_default();
-        shortened(&format!("{}: {}{paused}", self.tenant, self.state), WIDTH)
+        shortened(&format!("{}: {}{paused}", self.tenant, self.state_text()), WIDTH)
     }
 }
 
 impl Show for Report {
     fn page(&self) -> Page {
+        // Only --follow measures a pause.
+        let columns = if self.imports.iter().any(|row| row.paused_ms.is_some()) { 4 } else { 3 };
         let rows = self.imports.iter().map(|row| {
             let paused = row.paused_ms.map(short_time).unwrap_or_default();
-            vec![row.database.clone(), row.tenant.clone(), row.state.clone(), paused]
+            let mut cells = vec![row.database.clone(), row.tenant.clone(), row.state_text(), paused];
+            cells.truncate(columns);
+            cells
         });
-        let page = table(["DATABASE", "TENANT", "STATE", "PAUSED"].map(col), rows);
+        let page = table(["DATABASE", "TENANT", "STATE", "PAUSED"].into_iter().take(columns).map(col), rows);
         if self.dry_run { page.over("this was a dry run; nothing was changed") } else { page }
     }
 }

@@ -75,7 +75,7 @@ pub struct Machine {
     postgres_port: u16,
     dir: Option<PathBuf>,
     /// Whether `dir` is deleted when the command ends.
-    is_rehearsal: bool,
+    pub is_rehearsal: bool,
     external: Option<ExternalServer>,
     node: Layout,
     agent: Layout,

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use reeve_client::v1::{self, Evacuation};
 use reeve_domain::cluster::registry_restore::forecast::{Expected, GroupForecast, TenantForecast};
+use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
 use reeve_installer::machine::Machine;
 use reeve_proto::paging;
 
 use super::outcome::{Outcome, State};
 use super::progress::Progress;
-use super::settings;
+use super::{behind, settings};
 use crate::commands::group::evacuation;
-use crate::commands::op;
+use crate::commands::{op, schema};
 use crate::failure::{Exit, Failure, refused};
 use crate::session::Session;
 
@@ -23,6 +24,8 @@ pub(super) struct Recovered {
     pub answering: BTreeSet<String>,
     /// The last recovery of each lost group.
     pub evacuations: Vec<Evacuation>,
+    /// A note for each channel whose recovered tenants need a rollout.
+    pub behind: Vec<Note>,
 }
 
 /// Fences and recovers the lost groups. `answering` lists the old fleet's addresses that accepted a connection.
@@ -59,7 +62,14 @@ pub(super) async fn recover(
     // Fence before the agent starts. The new server may listen at a lost group's address, so a second run could
     // otherwise conclude that the lost group is alive.
     for (_, now) in lost.iter().filter(|(_, now)| !now.fenced) {
-        fence(&now.name, admin).await?;
+        let name = &now.name;
+        fence(name, admin).await?;
+        admin.print_note(&match machine.is_rehearsal {
+            true => {
+                format!("treating {name} as lost, in this rehearsal only; the real {name} is not touched")
+            }
+            false => format!("{name} does not answer, and is now fenced"),
+        });
     }
     let target = forecast.new_group.as_str();
     if !lost.is_empty() {
@@ -90,19 +100,28 @@ pub(super) async fn recover(
             (outcome.state, outcome.error) = (State::Recovered, String::new());
         }
     }
-    Ok(Recovered { answering, evacuations })
+    let mut tenants = list_tenants(admin).await?;
+    tenants.retain(|one| progress.outcomes.get(&one.id).is_some_and(|known| known.state == State::Recovered));
+    let channels = schema::list(admin).await?.schemas;
+    let behind = channels.iter().filter_map(|channel| behind::note(channel, &tenants)).collect();
+    Ok(Recovered { answering, evacuations, behind })
 }
 
-/// Records the tenants that an operator has recovered, reclaimed or deleted since the last run. This reads the list of
-/// tenants, because the registry keeps only a group's last recovery, which might not mention them.
-async fn record_work_by_hand(progress: &mut Progress, admin: &Session) -> Result<(), Failure> {
+async fn list_tenants(admin: &Session) -> Result<Vec<v1::Tenant>, Failure> {
     let api = admin.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListTenantsRequest { page_size: 1000, page_token, ..Default::default() };
         api.tenants().list_tenants(admin.ask(request)).await
     })
     .await?;
-    let now: BTreeMap<&str, &v1::Tenant> = listed.tenants.iter().map(|one| (one.id.as_str(), one)).collect();
+    Ok(listed.tenants)
+}
+
+/// Records the tenants that an operator has recovered, reclaimed or deleted since the last run. This reads the list of
+/// tenants, because the registry keeps only a group's last recovery, which might not mention them.
+async fn record_work_by_hand(progress: &mut Progress, admin: &Session) -> Result<(), Failure> {
+    let tenants = list_tenants(admin).await?;
+    let now: BTreeMap<&str, &v1::Tenant> = tenants.iter().map(|one| (one.id.as_str(), one)).collect();
     for group in &progress.forecast.groups {
         for id in group.tenants.iter().map(|tenant| tenant.id.as_str()) {
             let is_left = progress.outcomes.get(id).is_none_or(|known| known.state == State::NotRecovered);
@@ -129,7 +148,6 @@ async fn fence(group: &str, admin: &Session) -> Result<(), Failure> {
     };
     let response = admin.api()?.groups().fence_group(admin.ask(request)).await;
     response.map_err(refused(format!("{group} was not fenced")))?;
-    admin.print_note(&format!("{group} does not answer, and is now fenced"));
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 //! The command keeps its progress in a file, so a second run continues where the first run stopped.
 
 mod advice;
+mod behind;
 mod check;
 mod final_check;
 mod groups;

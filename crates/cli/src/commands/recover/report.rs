@@ -75,12 +75,17 @@ impl Report {
     }
 
     pub(super) fn actual(progress: &Progress, run: &Recovered, machine: &Machine, source: &Source) -> Report {
-        Report::new(&Facts::after(progress, run), &run.evacuations, Some(machine), &source.key)
+        Report::after(progress, run, Some(machine), &source.key)
     }
 
     /// The report of a rehearsal. It names no address, because the rehearsal's cluster is gone.
     pub(super) fn rehearsal(progress: &Progress, run: &Recovered) -> Report {
-        Report::new(&Facts::after(progress, run), &run.evacuations, None, "")
+        Report::after(progress, run, None, "")
+    }
+
+    fn after(progress: &Progress, run: &Recovered, machine: Option<&Machine>, key: &str) -> Report {
+        let report = Report::new(&Facts::after(progress, run), &run.evacuations, machine, key);
+        Report { notes: run.behind.iter().cloned().chain(report.notes).collect(), ..report }
     }
 
     pub(super) fn rehearsed_in(self, took: Duration) -> Report {

@@ -301,7 +301,11 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             },
             keep_as,
             keeps_profile: restore.purpose == Purpose::Replace,
-            advance_sequences: restore.purpose == Purpose::Replace,
+            // Without `keeps_profile`, the tenant's former database is not there, and the sequences skip ahead.
+            advance_sequences: matches!(
+                restore.purpose,
+                Purpose::Replace | Purpose::Recover { .. } | Purpose::Reclaim
+            ),
             refuse_reused_ids: restore.refuses_reused_ids,
             ..Default::default()
         }),

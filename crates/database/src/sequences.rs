@@ -5,7 +5,7 @@ use sqlx::{PgConnection, Row};
 
 use crate::error::Error;
 
-const SEQUENCES: &str = include_str!("sequences.sql");
+pub(crate) const SEQUENCES: &str = include_str!("sequences.sql");
 const KEYS: &str = include_str!("sequence_keys.sql");
 /// Reads sequences by OID. Selecting from a sequence by its name is not safe: the tenant could replace the sequence
 /// with a view, and the view's functions would run as the admin account.

@@ -92,6 +92,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     loaded.database_settings = settings;
     migrator::disable(hosting.server(), tenant).await?;
     hosting.remove_streams(tenant).await?;
+    // A reclaimed database may be from a WAL archive too.
+    warnings.extend(Box::pin(backup::sequences::skip_ahead(context, tenant.as_str())).await?);
     let (ending, verifier) = (login.slot.ending(), hosting.server().password_value(&login.password));
     hosting.desired_logins().allow(tenant, ending, &verifier)?;
     let role = Ident::role(tenant, ending).quoted();

@@ -1,6 +1,7 @@
 //! Reads the sequences of a database that is being replaced, and advances those of the database that replaces it.
+//! If the former database is lost, the sequences skip ahead instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reeve_domain::backup::restore::sequences::{self, Sequence};
@@ -9,6 +10,7 @@ use sqlx::{PgConnection, Row};
 
 use crate::error::Error;
 use crate::identifiers::{literal, ours};
+use crate::sequences::SEQUENCES;
 
 const LIST: &str = include_str!("sequences.sql");
 const SET: &str = "SELECT count(setval(name::regclass, value, is_called)) \
@@ -22,6 +24,10 @@ const IS_ALONE: &str = "SELECT NOT EXISTS (SELECT FROM pg_stat_activity \
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Each sequence stays locked until its transaction ends, and PostgreSQL's lock table is small.
 const BATCH: usize = 200;
+/// How many values a sequence skips. That covers ten ids a second for a day, the time between two backups.
+const SKIP_MAX: i128 = 1_000_000;
+/// A sequence skips at most one in this many of the values that it has left.
+const SKIP_ONE_IN: i128 = 20;
 
 /// Waits until another session has begun to rename this session's database, and no other session is left in it. From
 /// then on, no sequence changes. The rename waits five seconds for this session to end.
@@ -133,11 +139,53 @@ pub async fn reuse(
 pub async fn advance(session: &mut PgConnection, replaced: &[Sequence]) -> Result<Option<String>, Error> {
     let (restored, _) = read(session).await?;
     let (changed, warning) = sequences::advance(&restored, replaced);
+    set(session, &changed).await?;
+    Ok(warning)
+}
+
+/// Advances the sequences of the session's database past the ids that a lost database may have issued. The database
+/// must not be in use. Returns a warning if the account may not use some of them.
+///
+/// A repeated call only widens the gap.
+pub async fn skip_ahead(session: &mut PgConnection) -> Result<Option<String>, Error> {
+    // After a load the catalogs' statistics are outdated, and nested loops would take seconds.
+    sqlx::raw_sql("SET enable_nestloop = off").execute(&mut *session).await?;
+    let mut shapes: BTreeMap<String, (i64, Option<i16>)> = BTreeMap::new();
+    for row in sqlx::query(SEQUENCES).fetch_all(&mut *session).await? {
+        shapes.insert(row.try_get(1)?, (row.try_get(3)?, row.try_get(8)?));
+    }
+    let (restored, denied) = read(session).await?;
+    let mut changed = Vec::new();
+    for sequence in restored {
+        let shape = shapes.get(&sequence.name);
+        if let Some(last_value) = shape.and_then(|&(increment, bytes)| skip_to(&sequence, increment, bytes)) {
+            changed.push(Sequence { last_value, is_called: true, ..sequence });
+        }
+    }
+    set(session, &changed).await?;
+    Ok(denied)
+}
+
+/// The last value that the sequence skips, if any. `column_bytes` is the size of the narrowest column that it fills.
+fn skip_to(sequence: &Sequence, increment: i64, column_bytes: Option<i16>) -> Option<i64> {
+    let (min, max) = match column_bytes {
+        Some(2) => (i64::from(i16::MIN), i64::from(i16::MAX)),
+        Some(4) => (i64::from(i32::MIN), i64::from(i32::MAX)),
+        _ => (i64::MIN, i64::MAX),
+    };
+    let end = if sequence.descends { sequence.min.max(min) } else { sequence.max.min(max) };
+    let increment = i128::from(increment);
+    let issued = i128::from(sequence.last_value) - if sequence.is_called { 0 } else { increment };
+    let count = ((i128::from(end) - issued) / increment / SKIP_ONE_IN).min(SKIP_MAX);
+    i64::try_from(issued + count * increment).ok().filter(|_| count > 0 && !sequence.cycles)
+}
+
+async fn set(session: &mut PgConnection, changed: &[Sequence]) -> Result<(), Error> {
     for batch in changed.chunks(BATCH) {
         let names: Vec<String> = batch.iter().map(|one| one.name.clone()).collect();
         let values: Vec<i64> = batch.iter().map(|one| one.last_value).collect();
         let are_called: Vec<bool> = batch.iter().map(|one| one.is_called).collect();
         sqlx::query(SET).bind(names).bind(values).bind(are_called).execute(&mut *session).await?;
     }
-    Ok(warning)
+    Ok(())
 }

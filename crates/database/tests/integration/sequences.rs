@@ -10,7 +10,11 @@ const SCHEMA: &str = r#"CREATE TABLE "Bill; 1" (id int GENERATED ALWAYS AS IDENT
 const NEXT: &str = r#"SELECT concat_ws(' ', nextval('public.patient_id_seq'), nextval('public."Bill; 1_id_seq"'),
     nextval('public.down'), nextval('public.wheel'), nextval('public.fixed'))"#;
 
-as_both_accounts!(a_closed_database_gets_the_positions_of_another, a_rename_commits_only_after_its_work);
+as_both_accounts!(
+    a_closed_database_gets_the_positions_of_another,
+    sequences_skip_ahead_within_their_range,
+    a_rename_commits_only_after_its_work
+);
 
 async fn tenant_with(postgres: &Postgres, changes: &str) -> Tenant {
     let tenant = postgres.tenant_with_patient().await;
@@ -53,6 +57,25 @@ pub async fn a_closed_database_gets_the_positions_of_another(postgres: &Postgres
     let warning = sequences::advance(&mut session, &positions).await.unwrap().unwrap();
     assert!(warning.ends_with(": public.added"), "{warning}");
     assert_eq!(run(&mut session, NEXT).await.unwrap(), ["8 2 -2 2 50"]);
+}
+
+pub async fn sequences_skip_ahead_within_their_range(postgres: &Postgres) {
+    let more = "CREATE SEQUENCE tens INCREMENT 10 MAXVALUE 2000; CREATE SEQUENCE spent MAXVALUE 10;
+        CREATE SEQUENCE narrow; CREATE TABLE bed (id smallint DEFAULT nextval('narrow'));
+        CREATE SEQUENCE lap CYCLE; SELECT setval('patient_id_seq', 7), setval('fixed', 50, false);";
+    let next_of_more = "SELECT concat_ws(' ', nextval('public.tens'), nextval('public.spent'), \
+        nextval('public.narrow'), nextval('public.lap'))";
+    let tenant = tenant_with(postgres, more).await;
+    let mut session = postgres.server.control(tenant.database()).await.unwrap();
+    // The second round stands for a step that is repeated.
+    for (wide, limited) in [
+        ("1000008 1000001 -1000001 1 1000050", "101 1 1639 1"),
+        ("2000009 2000002 -2000002 2 2000051", "201 2 3196 2"),
+    ] {
+        assert_eq!(sequences::skip_ahead(&mut session).await.unwrap(), None);
+        assert_eq!(run(&mut session, NEXT).await.unwrap(), [wide]);
+        assert_eq!(run(&mut session, next_of_more).await.unwrap(), [limited]);
+    }
 }
 
 pub async fn a_rename_commits_only_after_its_work(postgres: &Postgres) {

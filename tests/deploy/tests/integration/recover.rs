@@ -39,6 +39,9 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
         fill(&user, slug, rows)?;
     }
     archive_wal(&user, "instances")?;
+    // These ids are issued after the last archived commit.
+    let lost_id: i64 =
+        sql(&user, "cho-ray", "SELECT max(nextval('label')) FROM generate_series(1, 200)")?.parse()?;
     destroy(&at("home"))?;
     fs::remove_dir_all(at("config"))?;
     fs::rename(at("store"), at("Moved"))?;
@@ -68,6 +71,9 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
         let found = user.json(&format!("resolve {slug}.example {portal}"))?;
         ensure!(found["tenant_id"] == id && found["group"] == "local-2", "{found}");
     }
+
+    let next_id: i64 = sql(&user, "cho-ray", "SELECT nextval('label')")?.parse()?;
+    ensure!(next_id > lost_id, "id {next_id} was issued again");
 
     // Backups of every kind go to the store's new location.
     user.ok("backup create cho-ray")?;
@@ -104,7 +110,8 @@ pub fn set_up_machine(user: &User, store: &str) -> Result<()> {
     fs::write(user.0.join("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
 
     fs::create_dir(user.0.join("migrations"))?;
-    fs::write(user.0.join("migrations/V1__patients.sql"), "CREATE TABLE patient (number integer);")?;
+    let schema = "CREATE TABLE patient (number integer); CREATE SEQUENCE label;";
+    fs::write(user.0.join("migrations/V1__patients.sql"), schema)?;
     user.ok("schema push app migrations")?;
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Carries the positions of a tenant's sequences into the database that replaces the tenant's database.
 //!
 //! In a restore and its undo, both databases are on this server, and [`Handover`] works during the swap. In a move
-//! back, the positions go through the registry: [`report`] reads them, and [`advance`] sets them.
+//! back, the positions go through the registry: [`report`] reads them, and [`advance`] sets them. A recovery has no
+//! database to read them from, and uses [`skip_ahead`].
 
 use reeve_convert::sequences::{position, position_from_wire};
 use reeve_database::backup::sequences;
@@ -153,15 +154,37 @@ pub(super) async fn advance(
     Ok(warning)
 }
 
+/// Makes the sequences of `database` skip the ids that the tenant's lost database may have issued. Damage gives only a
+/// warning, because one sequence must not keep a tenant from being recovered.
+pub(in crate::steps) async fn skip_ahead(
+    context: &Context<'_>,
+    database: &str,
+) -> Result<Option<String>, Error> {
+    let mut session = context.hosting.server().control_even_if_closed(database).await?;
+    let skipped = sequences::skip_ahead(&mut session).await;
+    let _ = session.close().await;
+    match skipped {
+        Err(error) if is_damage(context, &error) => Ok(Some(format!(
+            "the sequences cannot skip ahead, so the ids of the lost writes may be issued again: {error}"
+        ))),
+        other => other,
+    }
+}
+
 /// Turns a failure to read the replaced database into a warning, because replacing a damaged database is its repair.
 /// Returns the error instead if another attempt may succeed.
 fn unreadable(context: &Context<'_>, error: Error) -> Result<String, Error> {
-    // The SQLSTATE class 58 is for missing and unreadable files.
-    let is_damage = error.is_permanent() || error.code().starts_with("58");
-    match is_damage || context.attempt.is_some_and(|(key, _)| key.attempt >= LAST_ATTEMPTS_FROM) {
+    match is_damage(context, &error) {
         true => Ok(format!(
             "the replaced database's sequences cannot be read, so its latest ids may be issued again: {error}"
         )),
         false => Err(error),
     }
+}
+
+fn is_damage(context: &Context<'_>, error: &Error) -> bool {
+    // The SQLSTATE class 58 is for missing and unreadable files.
+    error.is_permanent()
+        || error.code().starts_with("58")
+        || context.attempt.is_some_and(|(key, _)| key.attempt >= LAST_ATTEMPTS_FROM)
 }

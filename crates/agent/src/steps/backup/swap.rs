@@ -59,6 +59,13 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     let list = (!is_adopted).then(|| database_settings::list(tenant, incoming.name()));
     let name = hosting.server().database(tenant);
     let is_lost = oid(hosting, &name).await?.is_none();
+    // A recovery replaces an empty database, which has neither the tenant's profile nor its sequences.
+    let is_recovery = order.advance_sequences && !order.keeps_profile;
+    // This comes before `create_empty`, after which a repeated step cannot tell that the database was lost.
+    let not_skipped = match is_recovery || (order.advance_sequences && is_lost) {
+        true => Box::pin(sequences::skip_ahead(context, incoming.name())).await?,
+        false => None,
+    };
     if is_lost {
         // The tenant's database was lost. Create an empty database in its place, which the swap renames to `keep_as`.
         // If the step runs again, the check above needs a database named `keep_as` to detect that the swap is done.
@@ -70,12 +77,12 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         tracing::warn!(%error, "cannot remove the objects of change streams from the database that is being replaced");
     }
     let outgoing = oid(hosting, &name).await?;
-    let mut handover = match order.advance_sequences {
+    let mut handover = match order.advance_sequences && !is_recovery {
         true => Handover::open(context, incoming.name(), is_lost).await?,
         false => Handover::default(),
     };
     let left_out = sequences::advance(hosting.server(), incoming.name(), &order.sequences).await?;
-    handover.warnings.extend(left_out);
+    handover.warnings.extend(left_out.into_iter().chain(not_skipped));
 
     let (live, incoming, kept) = (quoted(&name), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the existing sessions to end.

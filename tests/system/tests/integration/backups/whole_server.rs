@@ -94,7 +94,8 @@ async fn a_lost_server_is_restored_to_a_point_in_time() -> Result<()> {
         app.expect_sql(slug, FILE, &file).await?;
         app.admit(slug, 1).await?;
     }
-    ensure!(target.ask(&database, TICKET).await? == "1");
+    // The unlogged sequence skips ahead from its start.
+    ensure!(target.ask(&database, TICKET).await? == "1000001");
     let left = "SELECT count(*), (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
     let left = target.ask("postgres", left).await?;
     ensure!(left == "2|10", "databases and roles: {left}");

@@ -1,8 +1,10 @@
 //! Uses real pgBackRest to recover a lost group on another one.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::backups::fixture::{GROUP, Hospitals, small_fleet};
+
+const LAST_ID: &str = "SELECT max(id) FROM patient";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() -> Result<()> {
@@ -16,6 +18,7 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
     app.back_up("older").await?;
     let mut expected = vec![("older", app.digest("older").await?)];
     app.admit("older", 1).await?;
+    let lost_id: i64 = app.sql("older", LAST_ID).await?.parse()?;
     for slug in ["hue", "vinh"] {
         app.admit(slug, 7).await?;
         expected.push((slug, app.digest(slug).await?));
@@ -35,6 +38,8 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
         app.expect_digest(slug, &digest).await?;
         app.admit(slug, 1).await?;
     }
+    let next_id: i64 = app.sql("older", LAST_ID).await?.parse()?;
+    ensure!(next_id > lost_id, "id {next_id} was issued again");
     drop(app);
     fleet.shutdown().await
 }

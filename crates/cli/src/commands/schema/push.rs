@@ -228,6 +228,7 @@ pub(crate) fn read(dir: &Path, options: &Options) -> Result<Folder, Failure> {
             why.push_str(&format!("\n  also: {other}"));
         }
         Failure::usage(format!("cannot read the migrations in {}", dir.display()), why)
+            .fix("correct the folder, and repeat the command")
     })
 }
 

@@ -174,7 +174,9 @@ pub(crate) async fn version_number(
         (Err(why), _) if is_zero_time(text) => Err(Failure::usage(why, "")),
         // Pass a plain number on, and let the registry check it.
         (_, Ok(number)) => Ok(number),
-        (Err(why), _) if !versions.0.versions.is_empty() => Err(Failure::usage(why, "")),
+        (Err(why), _) if !versions.0.versions.is_empty() => {
+            Err(Failure::usage(why, "").fix("name one of the channel's versions with --schema-version"))
+        }
         _ => {
             let what = format!("--schema-version {text} is not a version of channel {channel}");
             let failure =

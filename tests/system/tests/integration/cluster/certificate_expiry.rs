@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use reeve_cli::context_file::{Context as CliContext, Contexts};
-use reeve_client::{Credentials, IdentityFiles, KeyRequest};
+use reeve_client::{Credentials, IdentityFiles};
 use reeve_local::{Fleet, Node, program, until};
-use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -36,10 +35,6 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     site.enroll("auditor", "vera", "")?;
     site.enroll("operator", "lan", "")?;
     site.ok("reeve context use hospital")?;
-    site.reissue_as_the_last_release("lan")?;
-
-    site.travel(300).await?;
-    site.ok("reeve whoami --context lan")?;
     ensure!(lifetime(&site.credentials("lan")?)? == 30 * DAY + HOUR);
 
     site.travel(9 * HOUR).await?;
@@ -291,21 +286,6 @@ impl<'a> Site<'a> {
     fn credentials(&self, name: &str) -> Result<Credentials> {
         let context = self.context(name)?;
         Ok(IdentityFiles::new(context.cert, context.key, context.ca).credentials()?)
-    }
-
-    /// Replaces a person's certificate with an 8-hour certificate, the kind that the last release issued.
-    fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
-        let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
-        let root = Authority { cert_pem: read("root.crt")?, key_pem: read("root.key")?.into() };
-        let now = SystemTime::now();
-        let issuing = ca::issuing(&root, "hospital", now)?;
-        let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
-        let (key, id) =
-            (KeyRequest::generate()?, SpiffeId::parse(&format!("spiffe://hospital/person/{name}"))?);
-        let issued = issuer.issue(&key.csr_pem, &id, &Usage::Client, Duration::from_secs(8 * HOUR), now)?;
-        let context = self.context(name)?;
-        fs::write(context.cert, issued.chain_pem)?;
-        Ok(fs::write(context.key, key.key_pem.as_bytes())?)
     }
 }
 

@@ -12,4 +12,16 @@ case " $* " in
     lints+=(-Aclippy::unwrap_used -Aclippy::disallowed_methods -Aclippy::disallowed_types)
     ;;
 esac
-exec "${rustc%rustc}clippy-driver" "$rustc" "$@" "${lints[@]}"
+# A crate's first build writes no incremental state: that takes time and disk, and most crates are never edited. Cargo's
+# own switch would rebuild everything when it changes.
+arguments=("$@")
+for at in "${!arguments[@]}"; do
+    case ${arguments[at]} in
+    metadata=*) unit=${arguments[at]#*=} ;;
+    incremental=*) folder=${arguments[at]#*=} option=$at ;;
+    esac
+done
+if [ -n "${option-}" ] && mkdir -p "$folder" && mkdir "$folder/built-$unit" 2>/dev/null; then
+    unset "arguments[option]" "arguments[option - 1]"
+fi
+exec "${rustc%rustc}clippy-driver" "$rustc" "${arguments[@]}" "${lints[@]}"

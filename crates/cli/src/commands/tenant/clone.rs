@@ -52,7 +52,8 @@ pub struct CloneTenant {
     #[arg(long, value_delimiter = ',', value_name = "CIDRS")]
     allow: Vec<String>,
     /// The driver that will read the URL
-    #[arg(long, value_enum, default_value_t = Format::Libpq)]
+    // Prisma accepts libpq's URL without checking the certificate, whereas libpq refuses Prisma's.
+    #[arg(long, value_enum, default_value_t = Format::Prisma)]
     format: Format,
     #[command(flatten)]
     branch: BranchArgs,

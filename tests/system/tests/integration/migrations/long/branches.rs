@@ -21,18 +21,18 @@ phone = { constant = "0" }
 fax = "null"
 "#;
 /// Stands for the application's tests. It adds a row, and counts all rows and the unmasked ones.
-const NPM: &str = r#"npm() { psql "$DATABASE_URL" -XAt -v ON_ERROR_STOP=1 \
-    -c "INSERT INTO patient (name, phone) VALUES ('test', '1')" \
-    -c "SELECT 'rows=' || count(*) || ' unmasked=' || count(*) FILTER (WHERE name = 'Zebulon') FROM patient"; }"#;
-/// Counts the rows through Prisma's adapter, which passes the URL to node-postgres.
-const ADAPTER: &str = r#"
+const TESTS: &str = r#"
 const { PrismaPg } = require("@prisma/adapter-pg");
 new PrismaPg({ connectionString: process.env.DATABASE_URL }).connect().then(async (db) => {
-  const found = await db.queryRaw({ sql: "SELECT 'adapter=' || count(*) FROM patient", args: [], argTypes: [] });
+  const query = (sql) => db.queryRaw({ sql, args: [], argTypes: [] });
+  await query("INSERT INTO patient (name, phone) VALUES ('test', '1')");
+  const found = await query(
+    "SELECT 'rows=' || count(*) || ' unmasked=' || count(*) FILTER (WHERE name = 'Zebulon') FROM patient");
   console.log(found.rows[0][0]);
   await db.dispose();
 });
 "#;
+const NPM: &str = "npm() { node tests.cjs; }";
 const IS_REQUIRED: &str =
     "SELECT attnotnull FROM pg_attribute WHERE attrelid = 'patient'::regclass AND attname = 'phone'";
 
@@ -61,7 +61,7 @@ async fn a_pull_request_is_rehearsed_previewed_and_released_by_deployers() -> Re
     ci.real_tenants_are_out_of_reach().context("refusals")?;
     ci.closing_leaves_nothing().context("closing")?;
     ci.a_preview_from_seeds_copies_no_row().context("seeds")?;
-    ci.prisma_connects_to_a_branch_that_maps_a_role().context("Prisma")?;
+    ci.psql_needs_its_own_format_for_a_branch_that_maps_a_role().context("psql")?;
 
     ci.job("release", &release.replace("--wait", "--wait --soak 0s"), 0, &[])?;
     ci.app.expect_versions("cho-ray=2 hue=2 vinh=2")?;
@@ -89,6 +89,7 @@ impl Ci<'_> {
 
         fs::create_dir_all(self.checkout.path().join("db/migrations"))?;
         self.write("db/migrations/1_init.sql", INIT)?;
+        self.write("tests.cjs", TESTS)?;
         self.write("mask.toml", RULES)?;
         self.write("deployers.cedar", &blocks("cedar").concat())?;
         let files = app.fleet.admin_files();
@@ -163,24 +164,23 @@ impl Ci<'_> {
     }
 
     fn a_preview_from_seeds_copies_no_row(&self) -> Result<()> {
-        let script =
-            "DATABASE_URL=$(reeve tenant clone pr-7 --seeds shop --migrations db/migrations)\nnpm test";
+        let script = "export DATABASE_URL=$(reeve tenant clone pr-7 --seeds shop --migrations db/migrations)\nnpm test";
         self.job("pull-request", script, 0, &["rows=1 unmasked=0"])?;
         self.job("pull-request", self.closed, 0, &[])
     }
 
-    fn prisma_connects_to_a_branch_that_maps_a_role(&self) -> Result<()> {
-        self.write("adapter.cjs", ADAPTER)?;
+    fn psql_needs_its_own_format_for_a_branch_that_maps_a_role(&self) -> Result<()> {
         self.write("db/migrations/3_grant.sql", "GRANT SELECT ON patient TO app;")?;
-        let (role, libraries) = ("--role app=application", interop_libraries()?);
+        let role = "--role app=application";
         let rehearse = format!("reeve schema rehearse shop db/migrations --tenant hue {role}");
         self.job("pull-request", &rehearse, 0, &["3_grant.sql passed"])?;
-        for format in ["", "--format prisma"] {
+        // Prisma checks the certificate only with `sslaccept`.
+        for (format, code, text) in [("", 2, "\"sslaccept\""), ("--format libpq", 0, "psql=3")] {
             let script = format!(
                 "url=$(reeve tenant clone pr-7 --from cho-ray --migrations db/migrations {role} {format})\n\
-                 DATABASE_URL=$url NODE_PATH={libraries}/node_modules node adapter.cjs"
+                 psql \"$url\" -XAtc \"SELECT 'psql=' || count(*) FROM patient\""
             );
-            self.job("pull-request", &script, 0, &["adapter=3"])?;
+            self.job("pull-request", &script, code, &[text])?;
         }
         fs::remove_file(self.checkout.path().join("db/migrations/3_grant.sql"))?;
         self.job("pull-request", self.closed, 0, &[])
@@ -199,6 +199,7 @@ impl Ci<'_> {
     fn shell(&self, flags: &str, script: &str, code: i32, texts: &[&str]) -> Result<()> {
         let ran = Command::new("sh")
             .args(["-ec", &format!("reeve() {{ \"$PROGRAM\" \"$@\" {flags}; }}\n{NPM}\n{script}")])
+            .env("NODE_PATH", format!("{}/node_modules", interop_libraries()?))
             .current_dir(self.checkout.path())
             .env("PROGRAM", reeve_program())
             .env("NODES", self.app.fleet.addresses().join(","))

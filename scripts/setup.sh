@@ -5,7 +5,8 @@
 #   scripts/setup.sh demo     to build and run
 #   scripts/setup.sh test     and to run nextest, measure coverage, trace system calls, set clocks, lose packets, run clients in
 #                             Python and Node, and complete words in every shell
-#   scripts/setup.sh test-all and to install Debian 13 in a folder, and run the container image with podman unless Docker works
+#   scripts/setup.sh test-all and to install Debian 13 in a folder, and run the container image on Kubernetes, and with podman
+#                             unless Docker works
 #   scripts/setup.sh ci       as for test: npm also brings what lints the proto files
 #   scripts/setup.sh bench    to make a profile-guided build and measure it beside etcd (scripts/tools/etcd.sh fetches that one),
 #                             and to profile where perf can be had
@@ -115,12 +116,12 @@ if [ "$purpose" = test ] || [ "$purpose" = ci ]; then
 fi
 if [ -n "$needs_containers" ]; then
     command -v strip >/dev/null || missing+=(binutils)
-    [ "$(id -u)" -ne 0 ] || PATH=$PATH:/usr/sbin command -v debootstrap >/dev/null || wanted+=(debootstrap)
+    for program in debootstrap buildah runc iptables; do
+        [ "$(id -u)" -ne 0 ] || PATH=$PATH:/usr/sbin command -v "$program" >/dev/null || wanted+=("$program")
+    done
     # The test uses podman only as root, and is skipped without these.
     if [ "$(id -u)" -eq 0 ] && ! { docker info && docker buildx version; } >/dev/null 2>&1; then
-        for program in podman buildah runc iptables; do
-            PATH=$PATH:/usr/sbin command -v "$program" >/dev/null || wanted+=("$program")
-        done
+        command -v podman >/dev/null || wanted+=(podman)
         for program in netavark aardvark-dns; do
             [ -x "/usr/lib/podman/$program" ] || wanted+=("$program")
         done

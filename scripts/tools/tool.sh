@@ -4,12 +4,15 @@
 #   scripts/tools/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
 #   scripts/tools/tool.sh cargo-deny                                  the same, or else built from crates.io
 #   scripts/tools/tool.sh vault|moto_server                           the same, for the tests of key providers
+#   scripts/tools/tool.sh helm|kubectl                                the same, for Helm 4 and kubectl 1.34 or later
+#   scripts/tools/tool.sh kube-*|kubelet|etcd|coredns                 the same, for the servers of a Kubernetes cluster
 #   scripts/tools/tool.sh node                                        the same, for Node 26 or later; Debian 12 has 18
 #   scripts/tools/tool.sh python3.13                                  the same, for Django 6; Debian 12 has Python 3.11
 #   scripts/tools/tool.sh node-20|node-22|node-24                     older versions that @reeve/client supports, from conda-forge
 #   scripts/tools/tool.sh azurite-blob                                Microsoft's emulator of Azure Blob Storage, from npm
 #   scripts/tools/tool.sh aiosmtpd                                    a Python that has this SMTP server, from PyPI
 #   scripts/tools/tool.sh prometheus-alertmanager                     unpacked from Debian's package
+#   scripts/tools/tool.sh containerd|busybox|cni-plugins              the same; cni-plugins is a folder
 # Exit 3: it is not available.
 set -euo pipefail
 
@@ -31,10 +34,16 @@ from_crates() {
     echo "$path"
 }
 
+is_at_least() { printf '%s\n' "$1" "$2" | sort --version-sort --check=quiet; }
+
 is_new_enough() {
+    case $tool in
     # pyenv puts a name on PATH also for a version that it refuses to run.
-    [ "$tool" != python3.13 ] || "$tool" --version >/dev/null 2>&1 || return 1
-    [ "$tool" != node ] || printf '%s\n' v26 "$(node --version 2>/dev/null)" | sort --version-sort --check=quiet
+    python3.13) "$tool" --version >/dev/null ;;
+    node) is_at_least v26 "$(node --version)" ;;
+    helm) is_at_least v4 "$(helm version --short)" ;;
+    kubectl) is_at_least v1.34 "$(kubectl version --client | sed -n 's/^Client Version: //p')" ;;
+    esac 2>/dev/null
 }
 
 from_conda() {
@@ -84,19 +93,28 @@ from_pypi() {
     echo "$prefix/bin/python"
 }
 
-# Unpacks the Debian package of the tool's name, because installing it would start a server. Prints the path of a script
-# that runs the tool in its own mount namespace, where /usr/share has the package's files.
+# Unpacks the Debian package $1, because installing it could start a server. Prints the path of its file $2.
 from_debian() {
-    local prefix=$cache/tools/$tool unshare=(unshare --mount)
-    [ "$(id -u)" = 0 ] || unshare+=(--map-root-user)
-    "${unshare[@]}" true || unavailable "this user cannot create a mount namespace"
+    local prefix=$cache/tools/$1
     mkdir -p "$prefix"
     exec 9>"$prefix.lock"
     flock 9
-    if [ ! -x "$prefix/$tool" ]; then
+    if [ ! -e "$prefix/.installed" ]; then
         # In a container the lists may be empty; only root can fetch them.
-        (cd "$prefix" && { apt-get -qq download "$tool" || { apt-get -qq update && apt-get -qq download "$tool"; }; } &&
-            dpkg-deb --extract "$tool"_*.deb . && rm "$tool"_*.deb) >&2 || unavailable "apt-get could not download it"
+        (cd "$prefix" && { apt-get -qq download "$1" || { apt-get -qq update && apt-get -qq download "$1"; }; } &&
+            dpkg-deb --extract "$1"_*.deb . && rm "$1"_*.deb) >&2 || unavailable "apt-get could not download it"
+        touch "$prefix/.installed"
+    fi
+    echo "$prefix/$2"
+}
+
+# Prints the path of a script that runs the tool in its own mount namespace, where /usr/share has its package's files.
+from_debian_with_share() {
+    local prefix=$cache/tools/$tool unshare=(unshare --mount)
+    [ "$(id -u)" = 0 ] || unshare+=(--map-root-user)
+    "${unshare[@]}" true || unavailable "this user cannot create a mount namespace"
+    from_debian "$tool" usr/bin >/dev/null
+    if [ ! -x "$prefix/$tool" ]; then
         printf '#!/usr/bin/env bash\nexec %s sh -c %q %q %q "$@"\n' "${unshare[*]}" \
             "mount --bind \"\$0\" /usr/share && exec \"\$@\"" \
             "$prefix/usr/share" "$prefix/usr/bin/$tool" >"$prefix/$tool"
@@ -112,6 +130,11 @@ cargo-deny) if command -v micromamba >/dev/null; then from_conda cargo-deny=0.19
 actionlint) from_conda actionlint=1.7.12 ;;
 docker-compose) from_conda docker-compose=5.5.1 ;;
 kustomize) from_conda kustomize=5.8.1 ;;
+helm) from_conda kubernetes-helm=4.2.0 ;;
+kubectl) from_conda kubernetes-client=1.34.3 ;;
+kube-apiserver | kube-controller-manager | kube-scheduler | kube-proxy | kubelet) from_conda kubernetes-server=1.34.3 ;;
+etcd) from_conda etcd=3.4.16 ;;
+coredns) from_conda coredns=1.8.4 ;;
 weed) from_conda seaweedfs=4.18 ;;
 node) from_conda nodejs=26.10.0 ;;
 python3.13) from_conda python=3.13 ;;
@@ -122,6 +145,9 @@ vault) from_conda vault=2.0.1 ;;
 moto_server) from_conda moto=5.1.22 ;;
 azurite-blob) from_npm azurite@3.38.0 ;;
 aiosmtpd) from_pypi aiosmtpd==1.4.6 ;;
-prometheus-alertmanager) from_debian ;;
+prometheus-alertmanager) from_debian_with_share ;;
+containerd) from_debian containerd usr/bin/containerd ;;
+cni-plugins) from_debian containernetworking-plugins usr/lib/cni ;;
+busybox) from_debian busybox-static bin/busybox ;;
 *) echo "tool: unknown tool $tool" >&2 && exit 2 ;;
 esac

@@ -37,6 +37,8 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum TopCommand {
     Status(commands::status::Status),
+    Apply(commands::apply::Apply),
+    Export(commands::apply::export::Export),
     /// Create, list, change and delete tenants
     Tenant(commands::tenant::Tenant),
     /// Push and list the migrations that new tenants get
@@ -143,6 +145,8 @@ enum TopCommand {
 /// because `reeve dev` has its own `--nodes COUNT`.
 const NOUNS_WITH_NODES: &[&str] = &[
     "status",
+    "apply",
+    "export",
     "key",
     "tenant",
     "schema",
@@ -287,6 +291,8 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
 fn dispatch(noun: TopCommand, session: &Session) -> LocalBoxFuture<'_, Result<(), Failure>> {
     match noun {
         TopCommand::Status(args) => Box::pin(commands::status::run(args, session)),
+        TopCommand::Apply(args) => Box::pin(commands::apply::run(args, session)),
+        TopCommand::Export(_) => Box::pin(commands::apply::export::run(session)),
         TopCommand::Tenant(tenant) => Box::pin(commands::tenant::run(tenant, session)),
         TopCommand::Schema(schema) => Box::pin(commands::schema::run(schema, session)),
         TopCommand::Rollout(rollout) => Box::pin(commands::rollout::run(rollout, session)),

@@ -72,6 +72,8 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
         "Run the servers",
         &[
             ("setup", "Set up a new cluster here"),
+            ("apply", "Make the fleet match a file"),
+            ("export", "Print the fleet as a file"),
             ("cluster", "Run the registry cluster"),
             ("host", "Add nodes and database hosts"),
             ("group", "Manage primaries and standbys"),

@@ -30,6 +30,7 @@ mod connect;
 mod driver;
 mod help;
 pub mod output;
+mod problems;
 pub mod program;
 #[cfg(test)]
 mod reference;

@@ -56,6 +56,17 @@ const MOVING: &[Kind] =
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
     verb("status", Reads, BASIC),
+    verb("apply", Destroys, BASIC).reason().accepts(&[
+        Kind::ObjectsRemoved,
+        Kind::ClaimsRemoved,
+        Kind::DataLoss,
+        Kind::BackupLoss,
+        Kind::QuotaReached,
+        Kind::StoredSecret,
+        Kind::CurrentUser,
+        Kind::PlainText,
+    ]),
+    verb("export", Reads, BASIC),
     verb("tenant create", Changes, ITEM),
     verb("tenant apply", Changes, LIST).reason().accepts(&[Kind::ClaimsRemoved]),
     verb("tenant ls", Reads, NAMED_LIST).aliases(&["list"]),

@@ -48,6 +48,7 @@ kinds! {
     CopiesRemain: "copies_remain", "keep-copies", "Copies keep the rows of an erased tenant";
     RowsRemain: "rows_remain", "keep-copies", "An erased tenant's rows stay in a place that Reeve cannot erase with it";
     ClaimsRemoved: "claims_removed", "remove-claims", "Domains, headers or subjects no longer select their tenant";
+    ObjectsRemoved: "objects_removed", "prune", "Policies, webhooks, streams, receivers or allowed hosts that the files lack are removed";
     AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     OlderSchema: "older_schema", "keep-version", "A tenant gets an older schema version than its services may need";
@@ -85,7 +86,8 @@ impl Kind {
             StoredSecret | StopsServices | RevokesPeople | CopiesRemain | RowsRemain | ClaimsRemoved
             | AuditLeavesRegion | OlderSchema | ReusedIds | MajorUpgrade | UnknownTimeZone | SlotLoss
             | SameDisk | UnusableStore | Offline | OldLoginInUse | OtherSettings | QuotaReached
-            | QuorumAtRisk | Lockout | Unencrypted | PlainText | CurrentUser | SharedValues => false,
+            | QuorumAtRisk | Lockout | Unencrypted | PlainText | CurrentUser | SharedValues
+            | ObjectsRemoved => false,
         }
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod alert;
 pub(crate) mod allowed_host;
+pub(crate) mod apply;
 pub(crate) mod approval;
 pub mod audit;
 pub(crate) mod backup;

@@ -68,7 +68,7 @@ pub trait Show: ToJson {
     }
 }
 
-fn yaml(document: &Value) -> Result<String, Failure> {
+pub(crate) fn yaml(document: &Value) -> Result<String, Failure> {
     let text = serde_saphyr::to_string(document);
     let text =
         text.map_err(|error| Failure::error("the result cannot be written as YAML", error.to_string()))?;

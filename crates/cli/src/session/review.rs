@@ -7,7 +7,7 @@ use reeve_proto::review::{self, Consequence, Kind, Reviewer};
 use serde::Serialize;
 use tonic::Request;
 
-use super::Session;
+use super::{NodesArgs, Session};
 use crate::args::question;
 use crate::failure::Failure;
 
@@ -32,6 +32,20 @@ impl Session {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Fails unless flags or a person at the terminal accept all that this run's dry runs have found. Returns a session
+    /// whose calls accept it, so that the person is asked only once.
+    pub fn accept_review(&self) -> Result<Session, Failure> {
+        let review = self.dry_runs.take();
+        if let Err(refusal) = review.check()
+            && !self.reviewer().ask.is_some_and(|ask| ask(&review))
+        {
+            return Err(refusal.into());
+        }
+        let certain = review.consequences.iter().filter(|one| !one.advisory);
+        let session = Session::new(self.globals.clone(), NodesArgs { nodes: self.nodes.clone() });
+        Ok(certain.filter_map(|one| Kind::from_name(&one.kind)).fold(session, Session::accepting))
     }
 
     /// This session, which also accepts this kind of consequence.

@@ -4,7 +4,7 @@ mod activity;
 mod adoption;
 mod advice;
 mod allowlist;
-mod apply;
+pub(crate) mod apply;
 mod clone;
 pub(crate) mod copies;
 pub(crate) mod create;

@@ -7,9 +7,9 @@ use reeve_convert::typed::label;
 use reeve_domain::tenant::Setting;
 use reeve_domain::values::{Cidr, Claim, Name, Slug};
 
+use super::Problems;
 use super::column::{Cell, Column, Position, Row, trim};
 use super::file::File;
-use super::problems::Problems;
 use super::{heading, spreadsheet, yaml};
 use crate::args::claim;
 use crate::commands::tenant::set::setting;

@@ -15,7 +15,7 @@ use crate::session::Session;
 use crate::signals::Signals;
 use crate::wait::{self, ExpectedOutcome};
 
-const AGAIN: &str = "run the same command again; it does only the remaining work";
+pub(crate) const AGAIN: &str = "run the same command again; it does only the remaining work";
 /// How long one call waits for an operation.
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
 /// The timeout of one `WaitOperation` call. It is longer than `POLL`, so that the client has time to switch nodes and

@@ -1,4 +1,4 @@
-//! Reads the file of a tenant list, and decodes it to text.
+//! Reads a tenant list or a fleet file, and decodes it to text.
 
 use std::io::Read;
 use std::path::Path;

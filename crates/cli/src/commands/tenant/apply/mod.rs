@@ -8,10 +8,9 @@
 mod column;
 mod entry;
 mod execute;
-pub(super) mod file;
+pub(crate) mod file;
 pub(super) mod heading;
 mod plan;
-mod problems;
 mod report;
 pub(super) mod spreadsheet;
 mod yaml;
@@ -25,8 +24,11 @@ use crate::args::scheduling::PriorityArgs;
 use crate::failure::Failure;
 use crate::output::format::OutputFormat;
 use crate::session::Session;
-use problems::Problems;
+pub(crate) use execute::AGAIN;
+pub(crate) use plan::{AT_ONCE, is_about_row};
 use report::Report;
+
+type Problems = crate::problems::Problems<column::Position>;
 
 const HELP: &str = "Examples:
   reeve tenant apply tenants.csv --dry-run

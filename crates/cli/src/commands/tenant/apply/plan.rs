@@ -9,9 +9,9 @@ use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_domain::values::Claim;
 
 use super::Apply;
+use super::Problems;
 use super::column::Position;
 use super::entry::Entry;
-use super::problems::Problems;
 use crate::args::claim;
 use crate::commands::tenant::set::edit::{Edit, claims_of};
 use crate::commands::{group, region, schema, tenant};
@@ -21,7 +21,7 @@ use crate::session::Session;
 
 /// At most this many rows are checked or applied concurrently. The number equals the default limit on concurrent
 /// operations per server.
-pub(super) const AT_ONCE: usize = 8;
+pub(crate) const AT_ONCE: usize = 8;
 
 /// The planned work for one row.
 pub(super) struct Step {
@@ -322,7 +322,7 @@ async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Proble
 }
 
 /// Whether a failure concerns only one row, as opposed to a registry error or a missing permission.
-pub(super) fn is_about_row(failure: &Failure) -> bool {
+pub(crate) fn is_about_row(failure: &Failure) -> bool {
     !matches!(failure.exit, Exit::Error | Exit::Auth | Exit::Unavailable)
 }
 

@@ -1,7 +1,7 @@
 //! Reads a tenant list from CSV as spreadsheets save it.
 
+use super::Problems;
 use super::column::{Cell, Column, Position, Row, trim};
-use super::problems::Problems;
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// How many non-empty rows at the start of the file are searched for the header.

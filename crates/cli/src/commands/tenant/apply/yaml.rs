@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_saphyr::Spanned;
 
+use super::Problems;
 use super::column::{Cell, Column, Position, Row};
-use super::problems::Problems;
 
 pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, String> {
     let options = serde_saphyr::options! {

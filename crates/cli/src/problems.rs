@@ -1,20 +1,28 @@
-//! Collects the problems in a tenant list, so that one run reports all of them.
+//! Collects the problems in an input file, so that one run reports all of them.
 
-use super::column::Position;
+use std::fmt::Display;
+
 use crate::failure::Failure;
 
 /// At most this many messages are printed.
 const MESSAGES_MAX: usize = 50;
 const POSITIONS_MAX: usize = 5;
 
-#[derive(Debug, Default)]
-pub(super) struct Problems {
-    mistakes: Vec<(Position, String)>,
+/// `P` is a position in the input.
+#[derive(Debug)]
+pub(crate) struct Problems<P> {
+    mistakes: Vec<(P, String)>,
     skipped: Vec<String>,
 }
 
-impl Problems {
-    pub fn add(&mut self, position: Position, message: impl Into<String>) {
+impl<P> Default for Problems<P> {
+    fn default() -> Problems<P> {
+        Problems { mistakes: Vec::new(), skipped: Vec::new() }
+    }
+}
+
+impl<P: Ord + Display> Problems<P> {
+    pub fn add(&mut self, position: P, message: impl Into<String>) {
         self.mistakes.push((position, message.into()));
     }
 
@@ -35,7 +43,7 @@ impl Problems {
 
     /// One line per message, in the order of the file. Rows with the same mistake share a line.
     fn lines(mut self) -> Vec<String> {
-        self.mistakes.sort_by_key(|(position, _)| *position);
+        self.mistakes.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut messages: Vec<(String, Vec<String>)> = Vec::new();
         let mut more = 0;
         for (position, message) in self.mistakes {

@@ -1,0 +1,15 @@
+//! The kinds of object that the files can list.
+
+mod policy;
+mod region;
+
+use super::section::{self, Section};
+
+/// In the order in which they are applied. An object refers only to objects of its own or an earlier kind.
+pub(super) fn all() -> Vec<Box<dyn Section>> {
+    vec![
+        section::of::<region::Region>(),
+        // Policies come last, because a new one may forbid the other changes.
+        section::of::<policy::Policy>(),
+    ]
+}

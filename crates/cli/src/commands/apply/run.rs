@@ -1,0 +1,107 @@
+//! Checks a plan with the registry's dry runs, and carries it out.
+
+use reeve_client::v1::ErrorReason;
+
+use super::plan::{Plan, Step};
+use super::report::Report;
+use crate::commands::tenant::apply::{AGAIN, AT_ONCE, is_about_row};
+use crate::driver::{Driver, Event};
+use crate::failure::{Exit, Failure};
+use crate::session::Session;
+use crate::signals::Signals;
+
+/// Adds what the registry refuses to the plan's problems, and drops the steps that turn out to change nothing.
+pub(super) async fn check(session: &Session, plan: &mut Plan, dry_run: bool) -> Result<(), Failure> {
+    let checked: Vec<usize> = (0..plan.steps.len()).filter(|at| !plan.steps[*at].is_deferred).collect();
+    let mut results = Vec::new();
+    let jobs = checked.iter().map(|at| plan.steps[*at].change.start(session, true));
+    let run = Driver::new(AT_ONCE).run(jobs, |event, _| {
+        match event {
+            Event::Ended(_, Err(failure)) if failure.exit == Exit::Unavailable => return Err(failure),
+            Event::Ended(job, result) => results.push((checked[job], result)),
+            Event::Interrupted | Event::Redraw => {}
+        }
+        Ok(())
+    });
+    run.await.map_err(|failure| failure.doing("the plan could not be checked; nothing was changed"))?;
+    results.sort_by_key(|(at, _)| *at);
+    for (at, result) in results {
+        let step = &mut plan.steps[at];
+        match (result, &step.position) {
+            (Ok(findings), _) => {
+                step.differences.extend(findings.differences);
+                step.not_checked.extend(findings.not_checked);
+            }
+            // A role that may only read can still look for drift.
+            (Err(failure), _) if dry_run && failure.reason == Some(ErrorReason::PermissionDenied) => {
+                step.not_checked
+                    .push("the registry's checks, because you may not make this change".to_owned());
+            }
+            (Err(failure), Some(position)) if is_about_row(&failure) => {
+                plan.problems.add(position.clone(), format!("{}: {}", step.subject(), one_line(&failure)));
+            }
+            (Err(failure), _) => {
+                return Err(failure.doing(format!("{} failed its check; nothing was changed", located(step))));
+            }
+        }
+    }
+    for step in plan.steps.extract_if(.., |step| step.differences.is_empty()) {
+        plan.not_checked.extend(step.not_checked.iter().map(|what| format!("{}: {what}", step.subject())));
+    }
+    Ok(())
+}
+
+/// Runs the steps stage by stage. After a failure, the other steps of that stage still run, so that one run reports all
+/// their failures and requests all their approvals.
+pub(super) async fn execute(session: &Session, steps: &[Step], report: &mut Report) -> Result<(), Failure> {
+    let mut signals = Signals::catch()?;
+    let ended = signals.or(stages(session, steps, report)).await;
+    ended.map_err(|failure| {
+        let fix =
+            if failure.fix.is_empty() { AGAIN.to_owned() } else { format!("{}. Then {AGAIN}", failure.fix) };
+        failure.doing("not all changes were made").fix(fix)
+    })
+}
+
+async fn stages(session: &Session, steps: &[Step], report: &mut Report) -> Result<(), Failure> {
+    let mut before = 0;
+    for stage in steps.chunk_by(|one, next| one.stage == next.stage) {
+        let mut first_failure = None;
+        let jobs = stage.iter().map(|step| step.change.start(session, false));
+        let run = Driver::new(AT_ONCE).run(jobs, |event, progress| {
+            let Event::Ended(job, result) = event else {
+                return Ok(());
+            };
+            let outcome = report.record(before + job, result.as_ref().err().map(one_line));
+            session.print_note(&format!("[{}/{}] {outcome}", before + progress.ended, steps.len()));
+            if let Err(failure) = result {
+                let failure = failure.doing(located(&stage[job]));
+                if failure.exit == Exit::Unavailable {
+                    return Err(failure);
+                }
+                first_failure.get_or_insert(failure);
+            }
+            Ok(())
+        });
+        run.await?;
+        if let Some(failure) = first_failure {
+            return Err(failure);
+        }
+        before += stage.len();
+    }
+    Ok(())
+}
+
+fn located(step: &Step) -> String {
+    match &step.position {
+        Some(position) => format!("{position}: {}", step.subject()),
+        None => step.subject(),
+    }
+}
+
+fn one_line(failure: &Failure) -> String {
+    match failure.why.as_str() {
+        "" => failure.what.clone(),
+        why => format!("{}: {why}", failure.what),
+    }
+}

@@ -1,0 +1,36 @@
+//! The JSON Schema of the fleet's files, generated from the types that read them.
+
+use schemars::generate::SchemaSettings;
+use serde_json::json;
+
+use super::files::VERSION;
+use super::kinds;
+
+pub(super) fn text() -> String {
+    // Editors support this draft best.
+    let mut generator = SchemaSettings::draft07().into_generator();
+    let mut properties =
+        json!({ "version": { "description": "The version of the format.", "const": VERSION } });
+    for section in kinds::all() {
+        properties[section.key()] = section.schema(&mut generator).to_value();
+    }
+    let schema = json!({
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "title": "A file for reeve apply",
+        "type": "object",
+        "required": ["version"],
+        "properties": properties,
+        "patternProperties": { "^x-": { "description": "Ignored. It can hold YAML anchors." } },
+        "additionalProperties": false,
+        "definitions": generator.take_definitions(true),
+    });
+    format!("{schema:#}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manual_has_the_current_schema() {
+        reeve_local::docs::check("reference/fleet.schema.json", |_| Ok(super::text())).unwrap();
+    }
+}

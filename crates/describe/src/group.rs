@@ -39,7 +39,7 @@ pub fn promotes_no_standby(group: &v1::Group) -> bool {
 pub fn failover(status: &v1::ReplicationStatus, promotes_no_standby: bool) -> Text {
     match problem(status) {
         _ if status.reverted => Text::new("not now: the primary went back in time"),
-        None if status.lease_in_force_ms < LEASE_MS => {
+        None if status.lease_in_force_ms != LEASE_MS => {
             Text::new("automatic, with a lease of {} s").with(status.lease_in_force_ms as f64 / 1e3)
         }
         None => Text::new("automatic"),
@@ -136,7 +136,7 @@ fn diverged(member: &str, wal: &v1::DivergedWal) -> Text {
 fn is_stuck(status: &v1::ReplicationStatus) -> bool {
     let is_quiet = |member: &v1::MemberReplication| {
         let quiet = member.last_wal.as_ref().and_then(reeve_convert::time::length);
-        quiet.is_none_or(|quiet| quiet.as_millis() >= u128::from(LEASE_MS))
+        quiet.is_none_or(|quiet| quiet.as_millis() >= u128::from(status.lease_in_force_ms.max(LEASE_MS)))
     };
     lacks_primary(status)
         && status.members.iter().any(|member| member.role() != MemberRole::Standby)

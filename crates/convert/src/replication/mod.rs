@@ -296,7 +296,7 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             let ms = time::length(wire).and_then(|length| u64::try_from(length.as_millis()).ok());
             match ms.filter(|ms| lease::CHOICES_MS.contains(ms)) {
                 Some(length_ms) => Action::SetLease { length_ms },
-                None => return Err(BadField::new("set_lease", "must be between 1 s and 3 s")),
+                None => return Err(BadField::new("set_lease", "must be between 1 s and 60 s")),
             }
         }
         WireAction::SetDurability(wire) => Action::SetDurability(match v1::Durability::try_from(*wire) {

@@ -13,11 +13,14 @@ use crate::failure::Failure;
 use crate::session::{self, Session};
 
 const HELP: &str = "Examples:
-  reeve group lease vn-1 1s
+  reeve group lease vn-1 15s
   reeve group lease vn-1 3s --dry-run
 
-A lost primary is replaced when its lease has expired. With a lease of 1s, a failover also happens
-if the primary's host pauses for 0.4 s, or if the primary's agent restarts.";
+A lost or stalled primary is replaced when its lease has expired. Choose a longer lease on hosts
+that other work can stall. A crash of PostgreSQL, a switchover and a shutdown do not wait for it.
+
+With a lease of 1s, a failover also happens if the primary's host pauses for 0.4 s, or if the
+primary's agent restarts.";
 
 /// Choose how soon a lost primary is replaced
 #[derive(Debug, Args)]
@@ -25,7 +28,7 @@ if the primary's host pauses for 0.4 s, or if the primary's agent restarts.";
 pub struct Lease {
     /// The group's name
     group: String,
-    /// The length of the primary's lease, from 1s to the default of 3s
+    /// The length of the primary's lease, from 1s to 60s; a new group has 3s
     #[arg(value_parser = session::duration, value_name = "TIME")]
     length: Duration,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use reeve_client::v1::{self, read_level::Level};
+use reeve_domain::group::replication::LEASE_MS;
 use tonic::Request;
 
 use super::views::Group;
@@ -55,11 +56,11 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(group) if group.external.is_some() => return session.print(&group),
         // Show replication for a group with one member only if the group is blocked. That can happen after the
         // registry is restored from a backup: the group may wait for a standby that the restored registry does not
-        // list.
+        // list. Also show it if the group has chosen a lease for its future standbys.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
-            let waiting = status.filter(|status| !status.blocker.is_empty());
-            (group, waiting.as_ref().map(Replication::from))
+            let shown = status.filter(|status| !status.blocker.is_empty() || status.lease_ms != LEASE_MS);
+            (group, shown.as_ref().map(Replication::from))
         }
         Ok(group) => match replication_now(session, name).await {
             Ok(status) => (group, Some(Replication::from(&status))),

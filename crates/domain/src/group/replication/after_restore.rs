@@ -123,8 +123,8 @@ impl<'a> Planner<'a> {
 
     /// Whether every lease that an absent member might hold has expired.
     fn has_no_writer(&self) -> bool {
-        let extends_lease =
-            |report: &Report| report.role == Role::Standby && report.quiet_ms < LEASE_EXPIRED_MS;
+        let expired_ms = self.lease_expired_ms().max(LEASE_EXPIRED_MS);
+        let extends_lease = |report: &Report| report.role == Role::Standby && report.quiet_ms < expired_ms;
         self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
     }
 

@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::plan::{CAUGHT_UP_BYTES, is_current};
-use super::transition::edit;
+use super::transition::{edit, edit_or_create};
 use super::{
-    Cause, Durability, Election, Lsn, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role, Transition,
+    Cause, Durability, Election, LEASE_MS, Lsn, MEMBERS_MAX, Observation, Pause, Phase, Replication, Role,
+    Transition,
 };
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_5};
 use crate::group::{Group, Member};
 use crate::ids::{Revision, Stamp};
 use crate::machine::command::{Description, Effect, on_fleet};
@@ -109,8 +110,10 @@ impl Manage {
             }
             Action::RemoveMember(name) =>
                 manage(RELEASE_0_1, "group.remove_member", name.to_string()).checked_as("group.remove_member"),
-            Action::SetLease { length_ms } =>
-                manage(RELEASE_0_2, "group.set_lease", format!("{length_ms} ms")),
+            Action::SetLease { length_ms } => {
+                let since = if *length_ms > LEASE_MS { RELEASE_0_5 } else { RELEASE_0_2 };
+                manage(since, "group.set_lease", format!("{length_ms} ms"))
+            }
             Action::Reinit(name) =>
                 manage(RELEASE_0_1, "group.reinit", name.to_string()).checked_as("group.reinit"),
             Action::DismissWal { member, end } =>
@@ -121,9 +124,16 @@ impl Manage {
 
 /// Carries out an operator's command.
 pub fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Result<Change, Refusal> {
-    edit(state, &command.group, |group, replication, revision| {
+    let change = |group: &mut Group, replication: &mut Replication, revision: Revision| {
         replication.manage(group, &command, actor, at, revision)
-    })
+    };
+    match command.action {
+        // A group can choose its lease before it has a standby, so that the default never applies.
+        Action::SetLease { .. } if state.cluster.version >= RELEASE_0_5 => {
+            edit_or_create(state, &command.group, change)
+        }
+        _ => edit(state, &command.group, change),
+    }
 }
 
 impl Replication {
@@ -348,13 +358,8 @@ pub fn check_new_member(state: &State, group: &Group, region: &Name) -> Result<(
 
 /// Adds a standby to an existing group.
 pub fn add_member(state: &mut State, name: &Name, member: Member, region: &Name) -> Result<(), Refusal> {
-    let group = state.group(name)?;
-    check_new_member(state, group, region)?;
-    if !state.replication.contains_key(name) {
-        let replication = Replication::of_single_member(group);
-        state.replication.insert(name.clone(), replication);
-    }
-    edit(state, name, |group, replication, _| {
+    check_new_member(state, state.group(name)?, region)?;
+    edit_or_create(state, name, |group, replication, _| {
         replication.regions.insert(member.name.clone(), region.clone());
         group.members.push(member);
         Ok(())

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::plan::Planner;
 use super::{
-    Blocker, Cause, Durability, Election, LEASE_EXPIRED_MS, Lsn, Position, Promotion, Quorum, Role,
+    Blocker, Cause, Durability, Election, LEASE_EXPIRED_MS, LEASE_MS, Lsn, Position, Promotion, Quorum, Role,
     Transition,
 };
 use crate::ids::Epoch;
@@ -17,8 +17,9 @@ const GRACE_MS: u64 = LEASE_EXPIRED_MS;
 /// Used instead of `GRACE_MS` if an operator requested the election. When the wait ends, the election may fall back to
 /// the old primary. The operator wants a standby to be promoted, so this wait is longer.
 const REQUESTED_GRACE_MS: u64 = 20_000;
-/// How long a forced failover waits, at most, for the standbys other than its candidate to stop receiving WAL.
-const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
+/// For how many leases a forced failover waits, at most, for the standbys other than its candidate to stop receiving
+/// WAL.
+const FORCED_WAIT_LEASES: u64 = 3;
 /// How long a switchover waits for a second standby to report.
 const FOLLOWER_WAIT_MS: u64 = 500;
 
@@ -27,6 +28,14 @@ type Choice<'a> = Result<(&'a Name, Lsn), Blocker>;
 impl<'a> Planner<'a> {
     /// The step that ends an election.
     pub(super) fn elect(&self, election: &Election) -> Result<Transition, Blocker> {
+        // A primary that has stopped holds no lease. Record that, because its report may be gone before the election
+        // ends: its agent exits, and the registry's leader may change. The next primary brings the long lease back.
+        if self.replication.lease.in_force_ms > LEASE_MS
+            && self.is_fenced()
+            && !self.replication.is_restored()
+        {
+            return Ok(Transition::ConfirmLease { length_ms: LEASE_MS });
+        }
         let (candidate, position) = self.choose(election)?;
         if self.is_first_follower_expected(election, candidate) {
             return Err(Blocker::FinalWalMissing);
@@ -148,10 +157,11 @@ impl<'a> Planner<'a> {
         let waited_ms = self.now.millis_since(election.began);
         let may_extend_lease =
             |name: &Name| self.is_standby(name) && self.is_in_quorum(name) && !self.is_quiet(name);
-        let are_others_quiet = waited_ms >= FORCED_WAIT_MAX_MS || !self.standbys().any(may_extend_lease);
+        let wait_max_ms = FORCED_WAIT_LEASES * self.lease_expired_ms().max(LEASE_EXPIRED_MS);
+        let are_others_quiet = waited_ms >= wait_max_ms || !self.standbys().any(may_extend_lease);
         let is_stopped =
             self.is_fenced() || (self.is_lease_expired() && self.is_quiet(name) && are_others_quiet);
-        // Always wait for the length of a lease, which also gives every running standby time to report.
+        // Always give every running standby time to report.
         (waited_ms >= LEASE_EXPIRED_MS && is_stopped)
             .then_some((name, position.lsn))
             .ok_or(Blocker::LeaseValid)
@@ -246,7 +256,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn is_lease_expired(&self) -> bool {
-        self.seen.lease_age_ms >= self.replication.lease.expired_ms()
+        self.seen.lease_age_ms >= self.lease_expired_ms()
     }
 
     /// Whether a member's last report, from any epoch, shows it as a standby.

@@ -7,7 +7,7 @@ use super::{Blocker, Cause, Decision, Durability, Phase, Report, Role};
 use crate::values::Name;
 
 /// With `Durability::Strict`, a primary is replaced if it cannot reach any standby for this long. Shorter network
-/// stalls are tolerated.
+/// stalls are tolerated. A long lease extends this time.
 const CUT_OFF_MS: u64 = 10_000;
 
 impl Planner<'_> {
@@ -38,16 +38,17 @@ impl Planner<'_> {
     /// standby.
     fn is_cut_off(&self, primary: &Report) -> bool {
         let (replication, name) = (self.replication, &self.group.primary);
+        let limit_ms = CUT_OFF_MS + replication.lease.extra_ms();
         let local = || {
             let standbys = primary.standbys.iter();
             standbys.filter(|(standby, _)| replication.share_region(standby, name))
         };
         let is_waiting = |report: &&Report| {
-            report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms >= CUT_OFF_MS
+            report.role == Role::Standby && !report.is_unhealthy && report.quiet_ms >= limit_ms
         };
         let reports = local().filter_map(|(standby, _)| self.report(standby));
         replication.durability_for(name) == Durability::Strict
-            && local().all(|(_, status)| status.stalled_ms >= CUT_OFF_MS)
+            && local().all(|(_, status)| status.stalled_ms >= limit_ms)
             && reports.filter(is_waiting).count() >= 2
     }
 

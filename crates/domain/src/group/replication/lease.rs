@@ -1,6 +1,7 @@
 //! Tracks the length of a primary's lease. When an operator shortens the lease, elections keep assuming the old length
 //! until the primary confirms the new one.
 
+use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,11 @@ use crate::machine::refusal::Refusal;
 
 /// The capability that an agent reports if it supports a lease that is shorter than the default.
 pub const CAPABILITY: &str = "short_lease";
-/// The allowed lease lengths. The default is the longest, so it is safe to assume the default for any primary.
-pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=LEASE_MS;
+/// The capability that an agent reports if it supports a lease that is longer than the default. An agent without it
+/// uses the default instead.
+pub const LONG_CAPABILITY: &str = "long_lease";
+/// The allowed lease lengths.
+pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=60_000;
 
 /// How long a group's primary may accept writes, measured from the start of its last successful lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,24 +45,39 @@ impl Lease {
         self.in_force_ms + self.in_force_ms / 100
     }
 
-    pub(super) fn choose(&mut self, length_ms: u64) {
-        self.wanted_ms = length_ms;
-        self.in_force_ms = self.in_force_ms.max(length_ms);
+    /// How much longer than the default the lease is. Every timeout that replaces a stalled primary grows by this much.
+    pub(super) fn extra_ms(&self) -> u64 {
+        self.wanted_ms.saturating_sub(LEASE_MS)
     }
 
-    /// Assumes the longest lease again. Used when the primary has not confirmed a lease length yet.
+    /// The lease, given that a member has reported this length.
+    pub(super) fn at_least(self, reported_ms: u64) -> Lease {
+        Lease { in_force_ms: self.in_force_ms.max(reported_ms.min(*CHOICES_MS.end())), ..self }
+    }
+
+    pub(super) fn choose(&mut self, length_ms: u64) {
+        // During a change of primary, `in_force_ms` may be below the length that the candidate already uses.
+        self.in_force_ms = self.in_force_ms.max(self.wanted_ms).max(length_ms);
+        self.wanted_ms = length_ms;
+    }
+
+    /// Assumes the longest lease that a member may use. Used when the primary has not confirmed a lease length yet.
     pub(super) fn forget_confirmation(&mut self) {
-        self.in_force_ms = LEASE_MS;
+        self.in_force_ms = self.in_force_ms.max(self.wanted_ms).max(LEASE_MS);
     }
 }
 
-/// Refuses a lease that is shorter than the default, unless every member's agent supports short leases.
+/// Refuses a lease other than the default, unless every member's agent supports it.
 pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
-    let mut members = group.members.iter().filter(|_| length_ms < LEASE_MS);
-    match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
+    let (capability, kind) = match length_ms.cmp(&LEASE_MS) {
+        Ordering::Less => (CAPABILITY, "shorter"),
+        Ordering::Equal => return Ok(()),
+        Ordering::Greater => (LONG_CAPABILITY, "longer"),
+    };
+    match group.members.iter().find(|member| !member.facts.steps.contains(capability)) {
         Some(old) => {
             let why = format!(
-                "agent {} has not reported that it supports a shorter lease; start or upgrade it first",
+                "agent {} has not reported that it supports a {kind} lease; start or upgrade it first",
                 old.name
             );
             Err(Refusal::field("set_lease", why))
@@ -72,10 +91,11 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
 /// revision proves that the report was made after the last change.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
     let Lease { wanted_ms, in_force_ms } = replication.lease;
-    let length_ms = match primary.lease_ms {
+    let reported_ms = match primary.lease_ms {
         0 => LEASE_MS,
-        reported => reported.max(wanted_ms).min(LEASE_MS),
+        reported => reported.min(*CHOICES_MS.end()),
     };
+    let length_ms = reported_ms.max(wanted_ms);
     let is_current = primary.quorum_revision == Some(replication.quorum_revision);
     (length_ms > in_force_ms || (length_ms < in_force_ms && is_current))
         .then_some(Transition::ConfirmLease { length_ms })

@@ -33,18 +33,19 @@ use crate::group::Group;
 use crate::ids::{Epoch, Revision, Stamp};
 use crate::values::Name;
 
-/// The default and maximum length of a [`lease::Lease`].
+/// The default length of a [`lease::Lease`].
 pub const LEASE_MS: u64 = 3_000;
-/// After this long, a lease of any length has expired. The extra 1 % allows for clocks that run at different rates.
+/// After this long, a default lease has expired. The extra 1 % allows for clocks that run at different rates. A group's
+/// own lease may last longer: see [`lease::Lease::expired_ms`].
 pub const LEASE_EXPIRED_MS: u64 = LEASE_MS + LEASE_MS / 100;
-/// The time between two renewals of a default lease.
+/// The time between two renewals of a default or longer lease.
 pub const RENEW_EVERY_MS: u64 = 500;
 /// The most members that a group may have.
 pub const MEMBERS_MAX: usize = 5;
 /// The most promotions that a group's history keeps.
 pub const HISTORY_MAX: usize = 50;
 
-/// The replication state of one group. It is created when the group gets its second member.
+/// The replication state of one group. It is created when the group gets its second member, or a lease of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Replication {

@@ -237,6 +237,10 @@ impl<'a> Planner<'a> {
         if quorum != replication.wanted_quorum() {
             return Some(Transition::ChangeQuorum(quorum));
         }
+        // A confirmed quorum allows a failover. A restored registry must first learn how long the lease really is.
+        if let Some(transition) = super::lease::confirmation(replication, report) {
+            return Some(transition);
+        }
         // Confirm the quorum only when all of its standbys are streaming, which shows that none of them has diverged.
         // After `Transition::Adopt`, the quorum is only a guess. It may include a diverged member whose WAL is longer
         // than the primary's.
@@ -246,9 +250,6 @@ impl<'a> Planner<'a> {
             && quorum.standbys.iter().all(is_streaming)
         {
             return Some(Transition::ConfirmQuorum);
-        }
-        if let Some(transition) = super::lease::confirmation(replication, report) {
-            return Some(transition);
         }
         let readable =
             self.local_standbys(primary, report, |name, status| match replication.readable.contains(name) {
@@ -349,7 +350,15 @@ impl<'a> Planner<'a> {
     /// Whether this standby has received no WAL for the length of a lease. A standby extends the primary's lease by
     /// receiving WAL, so every extension by this standby has then expired.
     pub(super) fn is_quiet(&self, name: &Name) -> bool {
-        self.report(name).is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
+        self.report(name).is_some_and(|report| report.quiet_ms >= self.lease_expired_ms())
+    }
+
+    /// How long after its last renewal the primary's lease has expired. If the lease was lengthened after the backup
+    /// from which the registry was restored, only the members know its length.
+    pub(super) fn lease_expired_ms(&self) -> u64 {
+        let reports = self.seen.reports.values().filter(|_| self.replication.is_restored());
+        let reported_ms = reports.map(|report| report.lease_ms).max().unwrap_or(0);
+        self.replication.lease.at_least(reported_ms).expired_ms()
     }
 }
 

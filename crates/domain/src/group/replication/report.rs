@@ -71,7 +71,8 @@ pub struct Report {
     pub left_history_at: Option<Lsn>,
     /// For a primary: the status of every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
-    /// For a primary: the maximum length of its lease, counted from a renewal. 0 means the default.
+    /// For a primary: the maximum length of its lease, counted from a renewal. For another member: the longest length
+    /// that its agent has received. 0 means the default.
     pub lease_ms: u64,
     /// The other members in the last topology that this member saved.
     pub peers: BTreeSet<Name>,

@@ -156,14 +156,25 @@ pub(super) fn edit(
     name: &Name,
     change: impl FnOnce(&mut Group, &mut Replication, Revision) -> Result<(), Refusal>,
 ) -> Result<Change, Refusal> {
-    let group_before = state.group(name)?;
-    let Some(before) = state.replication.get(name) else {
+    state.group(name)?;
+    if !state.replication.contains_key(name) {
         return Err(Refusal::field("group", format!("group {name} {HAS_NO_STANDBY}")));
-    };
+    }
+    edit_or_create(state, name, change)
+}
+
+/// Like [`edit`], but also for a group that has never had a standby.
+pub(super) fn edit_or_create(
+    state: &mut State,
+    name: &Name,
+    change: impl FnOnce(&mut Group, &mut Replication, Revision) -> Result<(), Refusal>,
+) -> Result<Change, Refusal> {
+    let group_before = state.group(name)?;
+    let before = state.replication_of(group_before).into_owned();
     let (mut group, mut replication) = (group_before.clone(), before.clone());
     let revision = state.revision.next();
     change(&mut group, &mut replication, revision)?;
-    if group == *group_before && replication == *before {
+    if group == *group_before && replication == before {
         return Ok(Change::none());
     }
     group.modified = revision;

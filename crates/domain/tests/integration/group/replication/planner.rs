@@ -336,6 +336,98 @@ fn a_short_lease_applies_only_while_the_primary_is_known_to_use_it() {
     assert_eq!(scenario.replication.lease.expired_ms(), LEASE_EXPIRED_MS);
 }
 
+/// A group whose primary uses a lease of 15 s.
+fn with_long_lease() -> Scenario {
+    let mut scenario = Scenario::new();
+    for member in &mut scenario.group.members {
+        member.facts.steps.insert(lease::LONG_CAPABILITY.to_owned());
+    }
+    scenario.lease(15_000).uses_lease(15_000);
+    scenario
+}
+
+#[test]
+fn a_long_lease_rides_out_a_stall() {
+    #[rustfmt::skip]
+    check(with_long_lease, &[
+        ("the lease is valid", |s| s.silent("a").all_silent_for(15_149), "healthy"),
+        ("the lease expired", |s| s.silent("a").all_silent_for(15_150), "elect PrimaryLost"),
+        ("the standbys renewed it later", |s| s.silent("a").all_silent_for(15_150).quiet("b", 5), "PrimaryStillStreams"),
+        ("the primary is back, and its standbys are not yet", |s| s.cut_off_for(21_999), "healthy"),
+        ("the primary stays cut off from its standbys", |s| s.cut_off_for(22_000), "elect PrimaryStopped"),
+        (
+            "an operator asks for a failover",
+            |s| s.must(failover(None, false)).all_silent_for(15_149),
+            "LeaseValid",
+        ),
+        (
+            "a forced failover waits for a standby that still renews the lease",
+            |s| s.must(failover(Some("c"), true)).all_silent_for(30_000).wait(30_000).quiet("b", 5),
+            "LeaseValid",
+        ),
+    ]);
+}
+
+#[test]
+fn a_primary_that_has_stopped_does_not_make_the_election_wait_for_its_long_lease() {
+    let stopped = || {
+        let mut scenario = with_long_lease();
+        scenario.stopped("a").commit().stopped("a").standby("b", 5).standby("c", 5);
+        scenario
+    };
+    #[rustfmt::skip]
+    check(stopped, &[
+        ("the stop is recorded", |s| s, "ConfirmLease { length_ms: 3000 }"),
+        ("the old primary still reports", |s| s.commit(), "promote b with c"),
+        ("its agent has exited", |s| s.commit().silent("a").all_silent_for(LEASE_EXPIRED_MS), "promote b with c"),
+        (
+            "its report predates the election",
+            |s| s.in_epoch("a", 1).all_silent_for(LEASE_EXPIRED_MS),
+            "LeaseValid",
+        ),
+    ]);
+    // The candidate may have renewed the long lease before it learned of a shorter one.
+    for wanted_ms in [15_000, 3_000] {
+        let mut scenario = stopped();
+        scenario.commit().commit().lease(wanted_ms).apply(Transition::Open { timeline: 2 });
+        assert_eq!(scenario.replication.lease.in_force_ms, 15_000);
+    }
+}
+
+#[test]
+fn a_long_lease_is_assumed_for_as_long_as_the_primary_may_hold_it() {
+    #[rustfmt::skip]
+    check(with_long_lease, &[
+        ("an older agent uses the default", |s| s.uses_lease(3_000), "healthy"),
+        ("an older agent reports no lease", |s| s.uses_lease(0), "healthy"),
+        ("the shorter lease is not confirmed", |s| s.lease(3_000).silent("a").all_silent_for(15_149), "healthy"),
+        ("the long deadline has not passed", |s| s.lease(3_000).uses_lease(15_000), "healthy"),
+        ("the primary confirms the shorter lease", |s| s.lease(3_000).uses_lease(3_000), "ConfirmLease { length_ms: 3000 }"),
+        ("a report exceeds the limit", |s| s.uses_lease(u64::MAX), "ConfirmLease { length_ms: 60000 }"),
+    ]);
+}
+
+#[test]
+fn a_restored_registry_learns_a_longer_lease_from_the_members() {
+    let restored = || {
+        let mut scenario = Scenario::new();
+        scenario.group.epoch = Epoch(1_000);
+        scenario.replication.forget_quorum(Revision(1));
+        scenario
+    };
+    #[rustfmt::skip]
+    check(restored, &[
+        ("the lease comes before the quorum", |s| s.uses_lease(15_000), "ConfirmLease { length_ms: 15000 }"),
+        ("the lease is known", |s| s.uses_lease(15_000).commit(), "ConfirmQuorum"),
+    ]);
+    for (silent_ms, waits) in [(15_149, true), (15_150, false)] {
+        let mut scenario = restored();
+        scenario.must(failover(None, true)).wait(silent_ms).all_silent_for(silent_ms);
+        scenario.seen.reports.get_mut(&name("c")).unwrap().lease_ms = 15_000;
+        assert_eq!(scenario.decision() == "LeaseValid", waits, "{}", scenario.decision());
+    }
+}
+
 #[test]
 fn a_blocker_names_the_members_that_it_waits_for() {
     let cases = [
@@ -384,6 +476,12 @@ impl Scenario {
             self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = millis;
         }
         self
+    }
+
+    /// Simulates a primary that reports, but has had no contact with its standbys for `millis`.
+    fn cut_off_for(&mut self, millis: u64) -> &mut Scenario {
+        self.replication.readable.clear();
+        self.all_silent_for(millis).stall("b", millis).stall("c", millis)
     }
 
     pub(super) fn stopped(&mut self, member: &str) -> &mut Scenario {

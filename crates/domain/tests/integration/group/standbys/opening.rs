@@ -3,6 +3,7 @@
 use reeve_domain::cluster::version;
 use reeve_domain::group::primary_opening::{self, Confirm};
 use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::lease;
 use reeve_domain::group::silence;
 use reeve_domain::monitoring::health::{self, AgeLimits, Grade};
 use reeve_domain::tenant::{resolve, suspension};
@@ -91,6 +92,25 @@ fn with_an_older_agent_no_confirmation_is_needed_and_a_short_lease_is_refused() 
     world.suspend_and_resume(1);
     world.report_member("vn-1", |_| {});
     assert_eq!(serving(&world), [true, true], "after a downgrade");
+}
+
+#[test]
+fn a_long_lease_needs_current_programs_but_no_standby() {
+    let set = |length_ms| manage(Action::SetLease { length_ms });
+    assert_eq!(version::since(&set(3_000)), version::RELEASE_0_2);
+    assert_eq!(version::since(&set(3_001)), version::RELEASE_0_5);
+
+    let mut world = world(false);
+    world.announce_current_agents();
+    let refused = world.propose(set(15_000)).outcome;
+    assert!(format!("{refused:?}").contains("supports a longer lease"), "{refused:?}");
+    world.propose(set(3_000)).outcome.unwrap();
+    assert!(world.state.replication.is_empty());
+
+    world.report_member("vn-1", |facts| facts.steps.extend([lease::LONG_CAPABILITY.to_owned()]));
+    world.propose(set(15_000)).outcome.unwrap();
+    let chosen = world.with_standbys().state.replication[&name("vn-1")].lease;
+    assert_eq!((chosen.wanted_ms, chosen.in_force_ms), (15_000, 15_000));
 }
 
 fn suspend(world: &mut TestCluster, serial: u64) -> Revision {

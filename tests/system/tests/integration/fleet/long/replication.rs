@@ -75,7 +75,7 @@ async fn status(admin: &Admin<'_>) -> Result<()> {
 
 fn refusals(admin: &Admin<'_>) -> Result<()> {
     let get = "reeve group get vn-1";
-    expect(admin, "group lease vn-1 500ms", 2, &["between 1 s and 3 s"])?;
+    expect(admin, "group lease vn-1 500ms", 2, &["between 1 s and 60 s"])?;
     expect(admin, "group switchover vn-1 --to VN-1", 2, &["vn-1 is the primary", get])?;
     expect(admin, "group switchover nowhere", 3, &["reeve group ls"])?;
     expect(admin, "group reinit vn-1 vn-9 --confirm vn-9", 2, &["not a member", get])?;
@@ -129,6 +129,7 @@ async fn pause_and_durability(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(admin.json("group resume vn-1", 0)?["replication"]["paused_until"].is_null());
 
     ensure!(admin.json("group lease vn-1 2900ms", 0)?["replication"]["lease_in_force_ms"] == 2_900);
+    ensure!(admin.json("group lease vn-1 5s", 0)?["replication"]["lease_in_force_ms"] == 5_000);
     ensure!(admin.json("group lease vn-1 3s", 0)?["replication"]["lease_in_force_ms"] == 3_000);
 
     let setting = async || fleet.postgres("vn-3")?.ask("postgres", "SHOW synchronous_standby_names").await;

@@ -14,7 +14,7 @@ use super::registry::{Stage, Topology, member_name};
 use super::{HOSTS, Random};
 
 const CALL_TIMEOUT_MS: u64 = 1_500;
-/// The agent kills a PostgreSQL that has not answered for this long.
+/// The agent kills a PostgreSQL that has not answered for this long. A long lease extends this time on a primary.
 const UNRESPONSIVE_MS: u64 = 5_000;
 
 /// A bug that a test deliberately puts into the agent, to show that the simulation's checks can fail.
@@ -23,6 +23,8 @@ pub enum Bug {
     IgnoresLease,
     /// The agent reports its WAL position before replay has ended. The position omits the WAL that is not yet replayed.
     ReportsBeforeReplayEnds,
+    /// The agent reports a shorter lease while its deadline still comes from the longer one.
+    ReportsShorterLeaseEarly,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +52,8 @@ pub struct Saved {
     pub quorum: Quorum,
     pub is_only_member: bool,
     pub reinit: Revision,
+    /// 0 until the registry has answered.
+    pub lease_ms: u64,
 }
 
 /// The agent's state in memory, which is lost in a restart.
@@ -63,6 +67,8 @@ pub struct Agent {
     /// A clone or rewind that is under way, and when it ends.
     copy: Option<(Role, u64)>,
     unresponsive_since: Option<u64>,
+    /// The length of the lease that set the deadline. A new agent derives it from the deadline.
+    last_lease_ms: Option<u64>,
     pub failed_epoch: Option<Epoch>,
     primary: Supervision,
 }
@@ -88,6 +94,25 @@ struct Supervision {
 impl Host {
     pub fn leader(&self) -> Option<usize> {
         self.agent.topology.as_ref()?.leader
+    }
+
+    fn lease_ms(&self) -> u64 {
+        self.saved.lease_ms.max(LEASE_MS)
+    }
+
+    fn renew(&mut self, start: u64) {
+        let length = self.lease_ms();
+        if start + length > self.deadline {
+            (self.deadline, self.agent.last_lease_ms) = (start + length, Some(length));
+        }
+    }
+
+    fn reported_lease_ms(&mut self) -> u64 {
+        let last = *self.agent.last_lease_ms.get_or_insert(self.deadline.saturating_sub(self.now));
+        match self.bug {
+            Some(Bug::ReportsShorterLeaseEarly) => self.lease_ms(),
+            _ => self.lease_ms().max(last),
+        }
     }
 
     /// Kills a primary whose lease has expired. In this model, the guard acts as late as the protocol allows.
@@ -118,12 +143,12 @@ impl Host {
         if topology.epoch < self.saved.epoch {
             return;
         }
-        self.saved.epoch = topology.epoch;
+        (self.saved.epoch, self.saved.lease_ms) = (topology.epoch, topology.lease_ms);
         self.saved.is_only_member = topology.members == [self.index] && topology.stage == Stage::Steady;
         if topology.leader == Some(self.index) {
             self.saved.quorum = topology.quorum.clone();
             if topology.has_primary() && call.role == Role::Primary {
-                self.deadline = self.deadline.max(call.sent + LEASE_MS);
+                self.renew(call.sent);
                 self.is_guard_armed = !topology.quorum.standbys.is_empty();
             }
         }
@@ -131,8 +156,10 @@ impl Host {
     }
 
     fn report(&mut self, is_frozen: bool) -> Report {
+        let lease_ms = self.reported_lease_ms();
         let (postgres, agent) = (&self.postgres, &mut self.agent);
         let mut report = Report {
+            lease_ms,
             epoch: self.saved.epoch,
             timeline: postgres.timeline(),
             promotion_failed: agent.failed_epoch == Some(self.saved.epoch),
@@ -194,7 +221,8 @@ impl Host {
         self.is_misled = false;
         if is_frozen {
             let since = *self.agent.unresponsive_since.get_or_insert(self.now);
-            if self.now >= since + UNRESPONSIVE_MS {
+            let extra = if self.postgres.primary().is_some() { self.lease_ms() - LEASE_MS } else { 0 };
+            if self.now >= since + UNRESPONSIVE_MS + extra {
                 self.postgres.kill();
             }
             return;
@@ -235,16 +263,15 @@ impl Host {
 
     /// Writes heartbeats to the WAL. Each heartbeat that the quorum has flushed extends the lease.
     fn keep_lease(&mut self, random: &mut Random) {
-        let (now, tracked) = (self.now, &mut self.agent.primary);
+        let (now, lease_ms, tracked) = (self.now, self.lease_ms(), &mut self.agent.primary);
         let is_due = (tracked.heartbeats.last()).is_none_or(|(began, _)| now >= began + RENEW_EVERY_MS);
         let Some(primary) = self.postgres.primary().filter(|primary| !primary.is_stopping) else {
             return;
         };
-        for (began, records) in &tracked.heartbeats {
-            if self.saved.quorum.acks > 0 && primary.has_flushed(&self.saved.quorum, *records) {
-                self.deadline = self.deadline.max(began + LEASE_MS);
-            }
-        }
+        let quorum = &self.saved.quorum;
+        let flushed = (tracked.heartbeats.iter())
+            .rfind(|(_, records)| quorum.acks > 0 && primary.has_flushed(quorum, *records));
+        let renewal = flushed.map(|(began, _)| *began);
         let newest = tracked.heartbeats.last().map(|(_, records)| *records);
         for (current_at, flushed) in tracked.current_at.iter_mut().zip(primary.flushed) {
             if current_at.is_none() || (flushed.is_some() && flushed >= newest) {
@@ -252,8 +279,11 @@ impl Host {
             }
         }
         if is_due {
-            tracked.heartbeats.retain(|(began, _)| began + LEASE_MS > now);
+            tracked.heartbeats.retain(|(began, _)| began + lease_ms > now);
             (tracked.heartbeats).push((now, self.postgres.append(random.below(u64::MAX))));
+        }
+        if let Some(began) = renewal {
+            self.renew(began);
         }
     }
 
@@ -308,7 +338,7 @@ impl Host {
             self.start_standby(random);
         } else if is_candidate && self.agent.failed_epoch != Some(topology.epoch) {
             self.saved.wal_epoch = topology.epoch;
-            self.is_guard_armed = false;
+            (self.deadline, self.is_guard_armed, self.agent.last_lease_ms) = (0, false, None);
             postgres.promote(topology.quorum.clone(), random.below(u64::MAX));
         }
     }

@@ -29,6 +29,8 @@ pub struct Faults {
     interval: u64,
     may_lose_data: bool,
     pub has_lost_data: bool,
+    /// Whether an operator keeps lengthening and shortening the lease.
+    pub changes_lease: bool,
 }
 
 impl Faults {
@@ -41,6 +43,10 @@ impl World {
     /// Sometimes injects one fault. Faults are likelier while the primary or the quorum is changing. They most often
     /// hit the primary, or the member that is being promoted.
     pub fn inject_fault(&mut self) {
+        if self.faults.changes_lease && self.random.one_in(40) {
+            let length_ms = [LEASE_MS, 6_000, 10_000][self.random.index(3)];
+            self.command(Action::SetLease { length_ms });
+        }
         self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;
         let is_changing = matches!(replication.phase, Phase::Promoting { .. } | Phase::Switchover { .. })
@@ -72,7 +78,8 @@ impl World {
         let has_one_lease = self.registry.seen.reports.values().any(is_quiet)
             || self.registry.decision == Decision::Wait(Blocker::PrimaryStillStreams);
         if has_one_lease && self.admits_tenants(primary) && self.random.one_in(30) {
-            let (cut_until, until) = (&mut self.faults.cut_until, self.now + 2 * LEASE_MS);
+            let until = self.now + 2 * self.registry.replication.lease.in_force_ms;
+            let cut_until = &mut self.faults.cut_until;
             (cut_until[primary][REGISTRY], cut_until[REGISTRY][primary]) = (until, until);
             self.log(format!("{primary} (until {until}): cut from the registry"));
             self.command(failover(None, false));

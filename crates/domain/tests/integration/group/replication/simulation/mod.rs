@@ -5,6 +5,7 @@
 mod agent;
 mod checks;
 mod faults;
+mod lease;
 mod postgres;
 mod registry;
 mod world;
@@ -44,10 +45,20 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn faults_cause_no_second_writer_no_lost_commit_and_no_lasting_outage() {
+    run_seeds(false);
+}
+
+#[test]
+fn faults_cause_no_violation_while_the_lease_is_lengthened_and_shortened() {
+    run_seeds(true);
+}
+
+fn run_seeds(changes_lease: bool) {
     let (first, count) = (setting("SIM_SEED", 1), setting("SIM_SEEDS", SEEDS));
     let (mut promotions, mut commits) = (0, 0);
     for seed in first..first + count {
         let mut world = World::new(seed, None);
+        world.faults.changes_lease = changes_lease;
         let outcome = world.run();
         if outcome.is_err() || count == 1 {
             println!("{}", world.events.join("\n"));

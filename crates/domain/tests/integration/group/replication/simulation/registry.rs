@@ -3,7 +3,7 @@
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{
-    Decision, LEASE_EXPIRED_MS, Observation, Phase, Replication, Report, Role, Transition, plan,
+    Decision, LEASE_EXPIRED_MS, Observation, Phase, Replication, Report, Role, Transition, lease, plan,
 };
 use reeve_domain::ids::{Epoch, Revision, Stamp};
 use reeve_domain::values::Name;
@@ -31,6 +31,7 @@ pub struct Topology {
     pub quorum: Quorum,
     pub abandoned: Vec<Epoch>,
     pub reinit: Revision,
+    pub lease_ms: u64,
 }
 
 pub struct Registry {
@@ -96,6 +97,9 @@ impl Registry {
 
     pub fn manage(&mut self, action: Action) -> bool {
         let (mut group, mut replication) = (self.group.clone(), self.replication.clone());
+        for member in &mut group.members {
+            member.facts.steps.insert(lease::LONG_CAPABILITY.to_owned());
+        }
         self.revision = self.revision.next();
         let is_done = manage(&mut group, &mut replication, action, Stamp(self.now), self.revision).is_ok();
         if is_done {
@@ -151,6 +155,7 @@ impl Registry {
             },
             abandoned: replication.abandoned_epochs(),
             reinit: reinit.map_or(Revision::default(), |(_, revision)| *revision),
+            lease_ms: replication.lease.wanted_ms,
         }
     }
 }

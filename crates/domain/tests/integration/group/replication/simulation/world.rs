@@ -116,6 +116,15 @@ impl World {
         self.check_commits(self.registry.primary())
     }
 
+    /// Runs without new faults until `is_done`, for at most `limit_ms`. Returns whether `is_done` became true.
+    pub fn run_until(&mut self, limit_ms: u64, is_done: fn(&World) -> bool) -> Result<bool, Violation> {
+        let end = self.now + limit_ms;
+        while self.now < end && !is_done(self) {
+            self.tick()?;
+        }
+        Ok(is_done(self))
+    }
+
     fn tick(&mut self) -> Result<(), Violation> {
         self.now += TICK_MS;
         self.registry.now = self.now * self.clock_rates[REGISTRY] / 1_000;

@@ -10,8 +10,12 @@ use reeve_domain::machine::operation::declaration::Server;
 
 use super::Hosting;
 
-const OWN_CAPABILITIES: [&str; 3] =
-    [reports::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
+const OWN_CAPABILITIES: [&str; 4] = [
+    reports::CAPABILITY,
+    integrity::CAPABILITY,
+    replication::lease::CAPABILITY,
+    replication::lease::LONG_CAPABILITY,
+];
 
 impl Hosting {
     /// Whether the agent announces this step or capability to the registry.

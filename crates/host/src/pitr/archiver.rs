@@ -19,6 +19,7 @@ use crate::store;
 
 const SYNC_EVERY: Duration = Duration::from_secs(3);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_POLL: Duration = Duration::from_millis(20);
 const DELETE_PAUSE: Duration = Duration::from_secs(3_600);
 
 pub(super) async fn run(pitr: Pitr) {
@@ -28,6 +29,11 @@ pub(super) async fn run(pitr: Pitr) {
         // A restarting agent is briefly in `Mode::Closed`. PostgreSQL must keep archiving during that time, so this
         // mode alone does not stop archiving.
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
+        // A stopping primary closes early to drain its change streams. It must still archive its last WAL, because the
+        // other members may be stopping too.
+        while has_ended && pitr.is_stopping.load(Ordering::SeqCst) && host.postmaster().exists() {
+            tokio::time::sleep(STOP_POLL).await;
+        }
         *pitr.archive.lock() = keep::Archive::Unknown;
         pitr.is_failing.store(false, Ordering::Relaxed);
         // Turn archiving off once this member is no longer the primary. By the time the member is promoted again, the

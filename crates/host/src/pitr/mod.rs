@@ -62,6 +62,8 @@ pub struct Pitr {
     is_listing_due: Arc<AtomicBool>,
     /// Whether the last attempt to archive or to list has failed.
     is_failing: Arc<AtomicBool>,
+    /// Whether the agent has begun to shut down.
+    is_stopping: Arc<AtomicBool>,
     archive: Arc<parking_lot::Mutex<keep::Archive>>,
     arrivals: Arc<parking_lot::Mutex<server::Arrivals>>,
 }
@@ -77,6 +79,7 @@ impl Pitr {
             past: Arc::default(),
             is_listing_due: Arc::default(),
             is_failing: Arc::default(),
+            is_stopping: Arc::default(),
             archive: Arc::default(),
             arrivals: Arc::default(),
         };

@@ -46,6 +46,7 @@ impl Pitr {
     /// nothing.
     pub(crate) async fn prepare_shutdown(&self) -> Option<LastWal> {
         let (host, began) = (&self.host, Instant::now());
+        self.is_stopping.store(true, Ordering::SeqCst);
         let is_failing = || self.is_failing.load(Ordering::Relaxed);
         while host.mode() == Mode::Primary && host.postmaster().is_ready() && !is_failing() {
             let limit = match *self.archive.lock() {
@@ -58,14 +59,21 @@ impl Pitr {
             }
             sleep(POLL).await;
         }
+        let last_wal = self.last_wal()?;
+        let keeps_up = host.members().has_standbys()
+            && wait_for_backlog(host, FEW_SEGMENTS, BACKLOG_STALL_MAX).await
+            && !is_failing();
+        Some(LastWal { keeps_up, ..last_wal })
+    }
+
+    /// The result of `prepare_shutdown`, for a caller that cannot wait for it any longer.
+    pub(crate) fn last_wal(&self) -> Option<LastWal> {
+        let host = &self.host;
         let is_listed = *self.archive.lock() != Archive::NotListed;
         if host.mode() == Mode::Standby || (is_listed && !wal::is_on(host)) {
             return None;
         }
-        let keeps_up = host.members().has_standbys()
-            && wait_for_backlog(host, FEW_SEGMENTS, BACKLOG_STALL_MAX).await
-            && !is_failing();
-        Some(LastWal { host: host.clone(), keeps_up, is_listed })
+        Some(LastWal { host: host.clone(), keeps_up: false, is_listed })
     }
 }
 

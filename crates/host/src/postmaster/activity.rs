@@ -59,6 +59,19 @@ impl Postmaster {
         let processes = self.children().unwrap_or_default();
         processes.into_iter().filter(is_sender).collect()
     }
+
+    /// Whether any process serves a client other than a standby or a change stream. True if that cannot be checked.
+    pub(crate) fn has_client_sessions(&self) -> bool {
+        let Ok(processes) = self.children() else {
+            return true;
+        };
+        processes.into_iter().filter_map(title_of).any(|title| is_client_session(&title))
+    }
+}
+
+/// A session's title has the client's address. Its first word proves nothing, because a role can be named `archiver`.
+fn is_client_session(title: &str) -> bool {
+    !title.starts_with("walsender ") && (title.contains('(') || title.contains("[local]"))
 }
 
 fn title_of(pid: i32) -> Option<String> {
@@ -114,6 +127,21 @@ mod tests {
             let io = |_: &str| format!("rchar: 1\nwchar: {written}\n");
             activity.note(state(title.to_owned(), io).into_iter());
             assert_eq!(activity.advanced_at > long_ago, is_progress, "{title}");
+        }
+    }
+
+    #[test]
+    fn a_client_session_is_recognized_by_its_address() {
+        for (title, expected) in [
+            ("t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) COMMIT", true),
+            ("archiver shop 10.0.0.7(40112) idle", true),
+            ("ctl_agent postgres [local] CHECKPOINT", true),
+            ("walsender ctl_replicator 10.0.0.2(4) streaming 0/30", false),
+            ("archiver last was 000000010000000000000003", false),
+            ("checkpointer performing shutdown checkpoint", false),
+            ("io worker 0", false),
+        ] {
+            assert_eq!(is_client_session(title), expected, "{title}");
         }
     }
 

@@ -35,14 +35,20 @@ struct Failures {
 impl Failures {
     /// Records a failed check that ran from `began` to `now`, and returns whether the fault has lasted long enough to
     /// report. One failure is never enough: the check may have taken long only because the agent was suspended.
-    fn is_lasting(&mut self, fault: &Fault, is_primary: bool, began: Instant, now: Instant) -> bool {
-        let limit = match fault {
-            Fault::Silent => SILENT_MAX,
-            _ if is_primary => PRIMARY_FAULT_MAX,
-            _ => STANDBY_FAULT_MAX,
-        };
+    fn is_lasting(&mut self, limit: Duration, began: Instant, now: Instant) -> bool {
         let since = *self.since.get_or_insert(began);
         since < began && now - since >= limit
+    }
+}
+
+/// How long a fault must last before it is reported. A primary with a long lease may stall for `extra` longer.
+fn limit_for(fault: &Fault, is_primary: bool, extra: Duration) -> Duration {
+    match (fault, is_primary) {
+        (Fault::Silent, true) => SILENT_MAX + extra,
+        (Fault::Silent, false) => SILENT_MAX,
+        (Fault::Suspended, true) => PRIMARY_FAULT_MAX + extra,
+        (Fault::Broken(_), true) => PRIMARY_FAULT_MAX,
+        (Fault::Suspended | Fault::Broken(_), false) => STANDBY_FAULT_MAX,
     }
 }
 
@@ -76,7 +82,8 @@ impl Member {
                 continue;
             };
             let is_same_server = host.postmaster().is_started() && host.postmaster().starts() == starts;
-            if is_same_server && failures.is_lasting(&fault, self.may_be_primary(), began, Instant::now()) {
+            let limit = limit_for(&fault, self.may_be_primary(), self.lease.extra());
+            if is_same_server && failures.is_lasting(limit, began, Instant::now()) {
                 self.set_fault(CHECK, Some(fault.to_string()));
                 if !outlasts_restart && !self.may_be_primary() {
                     warn!("killing the standby's PostgreSQL, so that it starts again");
@@ -125,9 +132,19 @@ mod tests {
         ] {
             let (mut failures, mut is_lasting) = (Failures::default(), false);
             for (began, ended) in checks {
-                is_lasting = failures.is_lasting(fault, is_primary, at(*began), at(*ended));
+                is_lasting =
+                    failures.is_lasting(limit_for(fault, is_primary, Duration::ZERO), at(*began), at(*ended));
             }
             assert_eq!(is_lasting, expected, "{fault:?} {checks:?}");
+        }
+    }
+
+    #[test]
+    fn a_long_lease_delays_only_the_report_of_a_stalled_primary() {
+        let faults = [Fault::Silent, Fault::Suspended, Fault::Broken("full".to_owned())];
+        for (is_primary, expected) in [(true, [32, 17, 5]), (false, [20, 2, 2])] {
+            let seconds = |fault: &Fault| limit_for(fault, is_primary, Duration::from_secs(12)).as_secs();
+            assert_eq!(faults.each_ref().map(seconds), expected);
         }
     }
 }

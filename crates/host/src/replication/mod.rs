@@ -69,9 +69,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 
 /// The capabilities that the agent announces to the registry, in addition to the steps that it can run.
 pub fn capabilities() -> Vec<String> {
-    let lease = reeve_domain::group::replication::lease::CAPABILITY;
     vec![
-        lease.to_owned(),
+        reeve_domain::group::replication::lease::CAPABILITY.to_owned(),
+        reeve_domain::group::replication::lease::LONG_CAPABILITY.to_owned(),
         reeve_domain::group::primary_opening::CAPABILITY.to_owned(),
         reeve_domain::stream::cdc::CAPABILITY.to_owned(),
         reeve_domain::stream::cdc::EDIT_CAPABILITY.to_owned(),
@@ -233,16 +233,25 @@ impl Replicator {
         let member = &self.member;
         let stopping = async {
             let last_wal = if member.may_be_primary() || !member.host.members().has_standbys() {
-                pitr.prepare_shutdown().await
+                tokio::select! {
+                    biased;
+                    last_wal = pitr.prepare_shutdown() => last_wal,
+                    () = member.lease.wait_until_nearly_out() => pitr.last_wal(),
+                }
             } else {
                 None
             };
             member.memory.lock().awaits_archiver = last_wal.as_ref().is_some_and(|last| last.keeps_up);
-            self.hand_over().await?;
-            if let Some(last_wal) = last_wal {
-                last_wal.archive(|| member.topology().upstream.is_some()).await?;
+            let is_unreported = self.hand_over().await?;
+            let archived = match last_wal {
+                Some(last_wal) => last_wal.archive(|| member.topology().upstream.is_some()).await,
+                None => Ok(()),
+            };
+            if is_unreported {
+                // The registry may be electing its own leader. Without the report, a failover waits for the whole lease.
+                self.wait_until_stop_is_known(member.lease.extra().min(ASYNC_HANDOVER_TIMEOUT)).await;
             }
-            Ok(())
+            archived.map_err(anyhow::Error::from)
         };
         timeout(STOP_TIMEOUT, stopping).await.unwrap_or_else(|_| {
             let why = format!("the shutdown has taken {} minutes", STOP_TIMEOUT.as_secs() / 60);
@@ -251,7 +260,8 @@ impl Replicator {
     }
 
     /// Shuts PostgreSQL down. A primary with standbys then reports that to the registry, which promotes a standby.
-    async fn hand_over(&self) -> anyhow::Result<()> {
+    /// Returns true if the registry has not acknowledged that report yet.
+    async fn hand_over(&self) -> anyhow::Result<bool> {
         let member = &self.member;
         let hands_over = member.host.members().has_standbys() && member.may_be_primary();
         if hands_over && member.host.postmaster().is_ready() {
@@ -262,9 +272,17 @@ impl Replicator {
                     "the next primary starts with empty unlogged tables; see `reeve group history`"
                 );
             }
-            let streams = member.catch_up_streams().await;
-            member.prepare_shutdown("").await;
-            member.drain_streams(streams).await;
+            let prepare = async {
+                let streams = member.catch_up_streams().await;
+                member.prepare_shutdown("").await;
+                member.drain_streams(streams).await;
+            };
+            tokio::select! {
+                () = prepare => {}
+                () = member.lease.wait_until_nearly_out() => {
+                    tracing::warn!("the lease is not being renewed, so PostgreSQL shuts down at once");
+                }
+            }
         }
         let quorum = member.topology().quorum;
         let limit = match quorum.synchronous || quorum.standbys.is_empty() {
@@ -276,18 +294,19 @@ impl Replicator {
             anyhow::ensure!(member.shutdown_lsn().await.is_some(), "PostgreSQL did not stop: {error}");
             member.host.postmaster().kill().await.context("PostgreSQL did not stop")?;
         }
-        if hands_over {
-            let mut answers = member.answers.subscribe();
-            let is_known = answers.wait_for(|answer| {
-                answer.as_ref().is_some_and(|answer| {
-                    answer.reported == (MemberRole::Stopped, answer.topology.epoch)
-                        && !answer.topology.is_led_here()
-                })
-            });
-            // If the registry does not get the report in time, the failover waits for the lease to expire.
-            let _ = timeout(limit, is_known).await;
-        }
-        Ok(())
+        Ok(hands_over && !self.wait_until_stop_is_known(limit).await)
+    }
+
+    /// Returns whether the registry has learned within `limit` that the primary has stopped.
+    async fn wait_until_stop_is_known(&self, limit: Duration) -> bool {
+        let mut answers = self.member.answers.subscribe();
+        let is_known = answers.wait_for(|answer| {
+            answer.as_ref().is_some_and(|answer| {
+                answer.reported == (MemberRole::Stopped, answer.topology.epoch)
+                    && !answer.topology.is_led_here()
+            })
+        });
+        timeout(limit, is_known).await.is_ok()
     }
 }
 

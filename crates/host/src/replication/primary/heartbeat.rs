@@ -27,7 +27,8 @@ use crate::{guard, members};
 /// The shortest pause between polls. The longer an acknowledgement is outstanding, the longer the pause becomes.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(100);
-const BEATS_KEPT: usize = 64;
+/// The beats that are kept span the longest lease.
+const BEATS_KEPT: usize = 128;
 
 const NOT_LOADED: &str = "synchronous_standby_names to take effect";
 

@@ -36,7 +36,7 @@ const PROMOTION_IDLE_MAX: Duration = Duration::from_secs(60);
 const SHUTDOWN_IDLE_MAX: Duration = Duration::from_secs(30);
 const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
-/// A primary that commits nothing for this long is frozen or hung.
+/// A primary that commits nothing for this long is frozen or hung. A long lease extends this time.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a promotion, the agent postpones the checkpoint until tenants are admitted, but by at most this long. An
 /// earlier checkpoint would delay their admission.
@@ -97,6 +97,7 @@ impl Member {
         // End the standby's read sessions, which could otherwise write after the promotion.
         self.host.set_mode(Mode::Closed).await?;
         self.host.streams().safe_lsn.send_replace(0);
+        self.lease.reset();
         let topology = self.topology();
         self.host.config_files().set_member_settings(primary_settings(&topology)).await?;
         let mut session = self.host.server().control("postgres").await?;
@@ -156,6 +157,11 @@ impl Member {
             let is_replaceable = !self.store.get().topology.quorum.standbys.is_empty();
             if self.host.postmaster().is_shutting_down() {
                 self.status.send_modify(|status| status.is_open = false);
+                // If the whole fleet stops at once, nothing renews the lease. Only a shutdown that completes puts the
+                // last commits into the WAL archive.
+                if self.host.postmaster().is_stopping() && !self.host.postmaster().has_client_sessions() {
+                    self.note("guard", self.lease.exempt_shutdown());
+                }
                 if self.shutdown_lsn().await.is_some() {
                     return "it has shut down";
                 }
@@ -165,7 +171,8 @@ impl Member {
                 }
             } else if !is_replaceable {
                 needed_since = Instant::now();
-            } else if needed_since.max(*last_beat.borrow()).elapsed() > HEARTBEAT_TIMEOUT {
+            } else if needed_since.max(*last_beat.borrow()).elapsed() > HEARTBEAT_TIMEOUT + self.lease.extra()
+            {
                 return "it has stopped committing: PostgreSQL is frozen or hung, or its disk has stalled";
             }
             sleep(WATCH_PERIOD).await;

@@ -7,6 +7,7 @@ mod haproxy;
 mod health;
 mod injected_bugs;
 mod leader_change;
+mod lease;
 mod membership;
 mod rejoin;
 mod slow_link;

@@ -157,8 +157,8 @@ LOST_GROUP = Page(
 REPLICATION = Page(
     "docs/reference/replication.md",
     has_shell_blocks=True,
-    # A loaded machine pauses for longer than a lease of 1 s allows.
-    values={"lease vn-1 1s": "lease vn-1 1s --dry-run"},
+    # Going back to the default would wait for the long lease to end.
+    values={"lease vn-1 15s": "lease vn-1 15s --dry-run"},
 )
 
 FAILOVER = Page(

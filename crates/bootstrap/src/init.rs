@@ -129,18 +129,37 @@ impl Bootstrap<'_> {
 
 const FIRST_NODE: u64 = 1;
 
-/// Writes the files of a cluster's CAs, first node and first admin. It starts nothing.
+impl InitOptions {
+    /// Checks the folder, the names of the cluster and the admin, and the addresses. Writes nothing.
+    pub fn check(&self) -> Result<()> {
+        let dir = &self.dir;
+        ensure!(
+            !dir.join("ca").exists() && !dir.join("n1").exists(),
+            "{} holds a cluster already; name another folder",
+            dir.display()
+        );
+        for path in ["root.key", "admin"].map(|name| dir.join(name)) {
+            ensure!(
+                !path.exists(),
+                "{} exists and would be overwritten; name another folder",
+                path.display()
+            );
+        }
+        SpiffeId::new(&self.cluster, Kind::Person(self.admin.clone()))?;
+        hosts(&self.advertise).map(drop)
+    }
+}
+
+/// Writes the files of a cluster's CAs, first node and first admin, with a new root key. It starts nothing.
 pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
+    cluster_init_with_key(options, &random_hex())
+}
+
+/// Like [`cluster_init`], with a root key of 64 hex digits that the caller has checked.
+pub fn cluster_init_with_key(options: &InitOptions, root_key: &str) -> Result<NewCluster> {
+    options.check()?;
     let dir = &options.dir;
     let node_dir = dir.join("n1");
-    ensure!(
-        !dir.join("ca").exists() && !node_dir.exists(),
-        "{} holds a cluster already; name another folder",
-        dir.display()
-    );
-    for path in ["root.key", "admin"].map(|name| dir.join(name)) {
-        ensure!(!path.exists(), "{} exists and would be overwritten; name another folder", path.display());
-    }
     let now = SystemTime::now();
     let root = ca::root(&options.cluster, now).context("the root certificate")?;
     let issuing = ca::issuing(&root, &options.cluster, now).context("the issuing certificate")?;
@@ -150,7 +169,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     crate::files::ignore_keys(dir)?;
     write_root(&dir.join("ca"), &root)?;
     let provider_key = dir.join("root.key");
-    write_secret(&provider_key, &random_hex())?;
+    write_secret(&provider_key, root_key)?;
     let config = first_node(options, &node_dir, &provider_key);
     let node = SpiffeId::new(&options.cluster, Kind::Node(FIRST_NODE))?;
     let usage = Usage::Node { hosts: hosts(&options.advertise)? };

@@ -7,5 +7,8 @@ mod init;
 mod node_config;
 pub mod tables;
 
-pub use init::{IdentityFiles, InitOptions, NewCluster, Region, cluster_init, renew_admin, renew_identity};
+pub use init::{
+    IdentityFiles, InitOptions, NewCluster, Region, cluster_init, cluster_init_with_key, renew_admin,
+    renew_identity,
+};
 pub use node_config::{AdvertisedAddresses, ListenAddresses, NodeConfig};

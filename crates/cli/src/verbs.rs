@@ -319,7 +319,7 @@ pub const VERBS: &[Verb] = &[
     verb("enrollment-token ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("enrollment-token revoke", Destroys, ITEM),
     verb("setup", Changes, BASIC).accepts(&[Kind::SameDisk]),
-    verb("cluster init", WritesFiles, ITEM),
+    verb("cluster init", Changes, ITEM),
     verb("cluster status", Reads, LIST).aliases(&["show", "get"]).columns(),
     verb("cluster members", Reads, NAMED_LIST),
     verb("cluster check", Reads, BASIC),

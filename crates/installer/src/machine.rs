@@ -69,6 +69,8 @@ pub struct Machine {
     pub bin_dir: Option<PathBuf>,
     /// Whether a missing or outdated pgBackRest fails [`Machine::check`].
     pub needs_pgbackrest: bool,
+    /// False if this machine gets only a node.
+    pub needs_agent: bool,
     bind: Option<IpAddr>,
     allow: Vec<Cidr>,
     base_port: u16,
@@ -140,6 +142,7 @@ impl Machine {
             account,
             bin_dir: None,
             needs_pgbackrest: true,
+            needs_agent: true,
             allow: options.allow.clone(),
             base_port: options.base_port,
             postgres_port: options.postgres_port,
@@ -234,7 +237,10 @@ impl Machine {
             ports.extend([0, PEER, CONSOLE].map(|offset| (self.public(self.base_port + offset), "--port")));
             ports.push((self.loopback(NODE_HTTP), "--port"));
         }
-        if !self.agent.config.exists() && (self.runs_postgres() || self.external.is_some()) {
+        if self.needs_agent
+            && !self.agent.config.exists()
+            && (self.runs_postgres() || self.external.is_some())
+        {
             ports.push((self.loopback(AGENT_HTTP), "--port"));
             if self.external.is_none() {
                 if ports.iter().any(|(address, _)| address.port() == self.postgres_port) {
@@ -384,6 +390,13 @@ impl Machine {
     pub fn instructions(&self) -> Option<String> {
         let dir = self.dir.as_deref()?;
         let [node, agent] = [&self.node, &self.agent].map(|layout| Detached::new(layout, dir));
+        if !self.agent.config.exists() {
+            return Some(format!(
+                "The node will not start automatically after a reboot. Stop it with:\n  {}\nStart it with:\n  {}",
+                node.stop_command(),
+                node.start_command()
+            ));
+        }
         Some(format!(
             "The node and the agent will not start automatically after a reboot. Stop them with:\n  {}\n  {}\n\
              Start them with:\n  {}\n  {}",

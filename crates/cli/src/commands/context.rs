@@ -37,6 +37,8 @@ enum Verb {
         name: String,
     },
     /// Update the current context with the cluster's node addresses
+    ///
+    /// Another address, such as a tunnel or a load balancer, is kept if a node of the cluster answers there.
     #[command(after_help = "Examples:\n  reeve context refresh\n  reeve context refresh --context hospital")]
     Refresh,
 }
@@ -67,16 +69,33 @@ pub async fn run(command: ContextArgs, session: &Session) -> Result<(), Failure>
         }
         Verb::Refresh => {
             let (name, mut context) = session.context()?;
-            let request = session.ask(node_status::stale());
-            let cluster = session.api()?.cluster().get_cluster(request).await?.into_inner();
-            // A removed node is still listed briefly, without an address.
-            let addresses = cluster.nodes.into_iter().map(|node| node.api_address);
-            context.nodes = addresses.filter(|address| !address.is_empty()).collect();
+            context.nodes = current_addresses(session).await?;
             session.print_note(&format!("{name} now uses {}", context.nodes.join(", ")));
             contexts.contexts.insert(name, context);
             Ok(contexts.save(&path)?)
         }
     }
+}
+
+/// The addresses that the nodes advertise. Before them come the addresses in use that also lead to a node, such as a
+/// tunnel or a load balancer.
+async fn current_addresses(session: &Session) -> Result<Vec<String>, Failure> {
+    let request = session.ask(node_status::stale());
+    let mut nodes = session.api()?.cluster().get_cluster(request).await?.into_inner().nodes;
+    // A removed node is still listed briefly, without an address.
+    nodes.retain(|node| !node.api_address.is_empty());
+    let (in_use, credentials) = session.endpoints()?;
+    let mut addresses = Vec::new();
+    for address in in_use {
+        if nodes.iter().all(|node| node.api_address != address)
+            && let Some(id) = node_status::id_at(&address, &credentials).await
+            && nodes.iter().any(|node| node.id == id)
+        {
+            addresses.push(address);
+        }
+    }
+    addresses.extend(nodes.into_iter().map(|node| node.api_address));
+    Ok(addresses)
 }
 
 fn unknown(name: &str, path: &Path) -> Failure {

@@ -49,6 +49,10 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     let recover = format!("recover Moved --key-file pasted.key {new_machine}");
     let expected = user.json(&format!("{recover} --dry-run"))?;
     ensure!(states(&expected) == ["expected"; 2] && !at("home").exists(), "{expected}");
+    user.fails(&format!("{recover} --into local-1"), 4, "has had the name local-1")?;
+    let paired = user.json(&format!("{recover} --into other,local-1=next --dry-run"))?;
+    ensure!(paired["region"] == "local" && paired["old_groups"][0]["to"] == "next", "{paired}");
+    ensure!(!at("home").exists(), "a refused recovery left files");
     // The first run fails after the registry is restored and the lost group is fenced.
     fs::create_dir_all(at("home/reeve-agent.log"))?;
     user.fails(&recover, 1, "reeve-agent.log")?;
@@ -60,6 +64,12 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
         "{report}"
     );
     ensure!(user.json(&recover)?["tenants"] == report["tenants"], "a second run changed the report");
+
+    // An address that leads to the node stays in the context, although the node does not advertise it.
+    user.ok(&format!("context refresh --nodes localhost:{port}"))?;
+    user.ok("context refresh")?;
+    let nodes = user.json("context get")?["nodes"].take();
+    ensure!(nodes[0] == format!("localhost:{port}") && nodes[1] == format!("127.0.0.1:{port}"), "{nodes}");
 
     let portal = format!(
         "--nodes 127.0.0.1:{port} --ca portal/root.crt --cert portal/client.crt --key portal/client.key"

@@ -67,7 +67,9 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     let enrolled = enroll_into(&dir, seeds, &token, args.oidc_token_file.as_deref()).await?;
     let identity = &enrolled.identity;
     let [cert, key, ca] = files_of(&dir);
-    let nodes = if enrolled.nodes.is_empty() { seeds.to_vec() } else { enrolled.nodes.clone() };
+    // An address that no node advertises may be a tunnel or a load balancer, and the only way to the cluster.
+    let others = seeds.iter().filter(|seed| !enrolled.nodes.contains(seed));
+    let nodes: Vec<String> = others.chain(&enrolled.nodes).cloned().collect();
     let context = Context::new(&nodes, &ca, &cert, &key)?;
     let (name, is_current) = save_context(args.name, context, identity.credentials.spiffe().kind())?;
     remove_request(&dir)?;

@@ -3,10 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use reeve_bootstrap::{AdvertisedAddresses, InitOptions, ListenAddresses, Region, cluster_init};
+use reeve_bootstrap::{
+    AdvertisedAddresses, InitOptions, ListenAddresses, Region, cluster_init, cluster_init_with_key,
+};
 use reeve_installer::address::listen;
 use serde::Serialize;
+use serde_json::json;
 
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::commands::backup::store::Bucket;
+use crate::commands::recover::key::read_root_key;
+use crate::commands::setup::store::FirstStore;
 use crate::context_file;
 use crate::failure::Failure;
 use crate::output::{Page, Show, pairs, shell_word};
@@ -45,6 +52,19 @@ pub struct Init {
     /// Do not change the context file
     #[arg(long)]
     no_context: bool,
+    /// Use the root key in this file, which holds 64 hex digits; by default a new key is generated
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    // The field is not called `store`, because `args::flags` turns a value with that id into lower case.
+    /// First check that no other cluster uses this backup store
+    ///
+    /// The store is not added. Add it with `reeve backup store add` once the cluster runs.
+    #[arg(long = "store", value_name = "STORE")]
+    url: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    bucket: Bucket,
 }
 
 #[derive(Serialize)]
@@ -70,7 +90,11 @@ impl Show for InitResult {
     }
 }
 
-pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
+pub async fn run(args: Init, session: &Session) -> Result<(), Failure> {
+    if args.url.is_none() && args.bucket != Bucket::default() {
+        return Err(Failure::usage("the bucket options need a store", "").fix("add --store, or omit them"));
+    }
+    let root_key = args.root_key.as_deref().map(read_root_key).transpose()?;
     let dir = std::path::absolute(&args.dir).map_err(anyhow::Error::from)?;
     let options = InitOptions {
         cluster: args.name.clone(),
@@ -86,7 +110,19 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
         peers: Vec::new(),
         settings: Default::default(),
     };
-    let founded = cluster_init(&options)?;
+    options.check()?;
+    if let Some(url) = &args.url {
+        FirstStore::new(url, args.bucket)?.check(args.trial.dry_run).await?;
+    }
+    if args.trial.dry_run {
+        let would =
+            format!("the files of cluster {} would be written to {}", args.name, options.dir.display());
+        return dry_run::print_result(session, would, json!({ "cluster": args.name }));
+    }
+    let founded = match &root_key {
+        Some(key) => cluster_init_with_key(&options, key)?,
+        None => cluster_init(&options)?,
+    };
     if !args.no_context {
         let admin = &founded.admin;
         context_file::write(&args.name, &[args.api], &admin.ca, &admin.cert, &admin.key)?;
@@ -109,13 +145,17 @@ fn region(name: &str) -> Region {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
+    use std::path::Path;
 
-    #[test]
-    fn init_creates_a_cluster_and_refuses_a_second_in_the_same_folder() {
-        let dir = tempfile::tempdir().unwrap();
-        let init = || Init {
-            dir: dir.path().join("hospital"),
+    use reeve_keys::{KeyFile, RecoveryKey};
+
+    use super::*;
+    use crate::failure::Exit;
+
+    fn init(parent: &Path) -> Init {
+        Init {
+            dir: parent.join("hospital"),
             name: "hospital".into(),
             regions: vec!["vn".into()],
             admin: "ann".into(),
@@ -124,11 +164,54 @@ mod tests {
             http: "127.0.0.1:7403".into(),
             bind: None,
             no_context: true,
-        };
+            root_key: None,
+            url: None,
+            trial: DryRunArgs::default(),
+            bucket: Bucket::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn init_creates_a_cluster_and_refuses_a_second_in_the_same_folder() {
+        let dir = tempfile::tempdir().unwrap();
         let session = Session::new(Default::default(), Default::default());
-        run(init(), &session).unwrap();
+        run(init(dir.path()), &session).await.unwrap();
         assert!(dir.path().join("hospital/admin/admin.crt").exists());
-        let again = run(init(), &session).unwrap_err();
-        assert!(again.to_string().contains("holds a cluster already"), "{again}");
+        for dry_run in [false, true] {
+            let again = Init { trial: DryRunArgs { dry_run }, ..init(dir.path()) };
+            let refused = run(again, &session).await.unwrap_err();
+            assert!(refused.to_string().contains("holds a cluster already"), "{refused}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_given_key_is_used_and_nothing_is_written_unless_the_key_and_the_store_fit() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let session = Session::new(Default::default(), Default::default());
+        let key = "0123abcd".repeat(8);
+        fs::write(at("root"), format!("{key}\r\n")).unwrap();
+        fs::write(at("short"), &key[1..]).unwrap();
+        fs::write(at("recovery"), KeyFile::with_only(&RecoveryKey::generate().unwrap()).as_bytes()).unwrap();
+        fs::create_dir_all(at("used/registry")).unwrap();
+        fs::write(at("used/registry/a.snapshot"), "").unwrap();
+        let with = |key: &str, store: &str, dry_run: bool| Init {
+            root_key: Some(at(key)),
+            url: Some(at(store).display().to_string()),
+            trial: DryRunArgs { dry_run },
+            ..init(dir.path())
+        };
+        for (args, expected) in [
+            (with("short", "empty", false), Err(Exit::Usage)),
+            (with("recovery", "empty", false), Err(Exit::Usage)),
+            (with("root", "used", false), Err(Exit::Conflict)),
+            (with("root", "used", true), Err(Exit::Conflict)),
+            (with("root", "empty", true), Ok(())),
+        ] {
+            assert_eq!(run(args, &session).await.map_err(|failure| failure.exit), expected);
+            assert!(!at("hospital").exists());
+        }
+        run(with("root", "empty", false), &session).await.unwrap();
+        assert_eq!(fs::read_to_string(at("hospital/root.key")).unwrap(), key);
     }
 }

@@ -29,7 +29,7 @@ pub struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    Init(init::Init),
+    Init(Box<init::Init>),
     Status(status::Status),
     /// List the registry nodes, as known to the node that answers
     #[command(after_help = "Examples:\n  reeve cluster members\n  reeve cluster members -o name")]
@@ -48,7 +48,7 @@ enum Verb {
 
 pub async fn run(cluster: Cluster, session: &Session) -> Result<(), Failure> {
     match cluster.verb {
-        Verb::Init(args) => init::run(args, session),
+        Verb::Init(args) => init::run(*args, session).await,
         Verb::Status(args) => status::run(args, session).await,
         Verb::Members => members(session).await,
         Verb::Check(args) => check::run(args, session).await,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use reeve_client::{grpc::Api, v1};
+use reeve_client::{Credentials, grpc::Api, v1};
 use reeve_describe::registry;
 pub use reeve_describe::registry::votes;
 use tonic::Request;
@@ -118,6 +118,12 @@ impl ClusterView {
     pub fn lag(&self, node: &v1::Node) -> Option<u64> {
         registry::lag(&self.best, node, self.stats(node.id))
     }
+}
+
+/// The id of the node that answers at `address`, if any does.
+pub async fn id_at(address: &str, credentials: &Credentials) -> Option<u64> {
+    let api = Api::connect(&[address.to_owned()], credentials).ok()?;
+    Some(own_id(&ask(&api, stale(), NODE_TIMEOUT).await.ok()?))
 }
 
 fn own_id(response: &v1::GetClusterResponse) -> u64 {

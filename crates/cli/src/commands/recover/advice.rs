@@ -30,6 +30,8 @@ pub(super) struct Facts<'a> {
     /// `None` in a dry run, unless an earlier run has begun the recovery.
     pub progress: Option<&'a Progress>,
     pub is_dry_run: bool,
+    /// The API addresses of the recovered registry. Empty in a dry run.
+    pub nodes: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -70,6 +72,7 @@ impl<'a> Facts<'a> {
             postgres: progress.postgres,
             progress: Some(progress),
             is_dry_run: false,
+            nodes: &run.nodes,
         }
     }
 
@@ -154,7 +157,7 @@ impl<'a> Facts<'a> {
 
     fn group_recover(&self, group: &GroupForecast, flags: &str) -> String {
         let name = &group.name;
-        format!("reeve group recover {name} --to {} {flags} --confirm {name}", self.forecast.new_group)
+        format!("reeve group recover {name} --to {} {flags} --confirm {name}", self.forecast.target_of(name))
     }
 
     /// Lists what the operator can do after a tenant's recovery has failed. The error may suggest a flag that `reeve
@@ -215,7 +218,7 @@ impl<'a> Facts<'a> {
                 // Only a group without tenants needs a note. For other groups, the tenants' rows show the obstacle.
                 Some(obstacle) if group.tenants.is_empty() => notes.push(left_alone(group, &obstacle)),
                 None if group.has_settings => notes.push(Note::new(
-                    format!("{} does not get the PostgreSQL settings of {} that tune the server, such as shared_buffers", forecast.new_group, group.name),
+                    format!("{} does not get the PostgreSQL settings of {} that tune the server, such as shared_buffers", forecast.target_of(&group.name), group.name),
                     format!("reeve group config get {}", group.name),
                 )),
                 _ => {}
@@ -244,7 +247,7 @@ impl<'a> Facts<'a> {
             return notes;
         };
         let address = machine.advertised().api;
-        if !forecast.nodes.contains(&address) {
+        if !forecast.nodes.iter().any(|old| *old == address || self.nodes.contains(old)) {
             notes.push(Note::new(
                 format!(
                     "services and people keep their identities, but still use the old address {}",
@@ -254,7 +257,7 @@ impl<'a> Facts<'a> {
             ));
         }
         let has_new_group = forecast.groups.iter().any(|group| self.obstacle(group).is_none());
-        if has_new_group && machine.allows_only_itself() {
+        if has_new_group && forecast.is_local() && machine.allows_only_itself() {
             notes.push(Note::new(
                 "without --allow, a tenant that has no allowlist accepts connections only from this machine",
                 "add your services' networks to postgres.default_cidrs in agent.toml, and restart the agent",

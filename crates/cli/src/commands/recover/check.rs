@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use reeve_domain::Stamp;
-use reeve_domain::cluster::registry_restore::forecast::{Forecast, GroupForecast};
+use reeve_domain::cluster::registry_restore::forecast::{Forecast, GroupForecast, Target};
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
 use reeve_installer::machine::Machine;
 use tokio::net::TcpStream;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::progress::Progress;
 use super::source::Source;
+use super::targets;
 use crate::failure::{Exit, Failure};
 use crate::output::to_the_second;
 
@@ -55,9 +56,13 @@ pub(super) async fn run(
     source: &Source,
     machine: Option<&mut Machine>,
     earlier: Option<&Progress>,
+    into: &[Target],
     purpose: Purpose,
 ) -> Result<Checked, Failure> {
-    let forecast = earlier.map_or_else(|| source.forecast(), |earlier| Ok(earlier.forecast.clone()))?;
+    let mut forecast = earlier.map_or_else(|| source.forecast(), |earlier| Ok(earlier.forecast.clone()))?;
+    if !into.is_empty() {
+        forecast.targets = into.to_vec();
+    }
     // Probe the old nodes only on the first run. An earlier run may have started this machine's own node at an old
     // node's address.
     let nodes = forecast.nodes.iter().chain(&forecast.peers).filter(|_| earlier.is_none());
@@ -67,7 +72,7 @@ pub(super) async fn run(
     let probed = nodes.iter().cloned().chain(servers).filter(|_| purpose != Purpose::Rehearsal);
     let mut answering = answering(probed.collect()).await;
 
-    let mut problems = Vec::new();
+    let mut problems = targets::check(&forecast);
     let production = nodes.iter().find(|address| answering.contains(*address)).cloned();
     if production.is_some() && purpose == Purpose::DryRun {
         answering.clear();
@@ -80,6 +85,8 @@ pub(super) async fn run(
         ));
     }
     let postgres = earlier.map_or_else(|| forecast.postgres(&answering), |earlier| earlier.postgres);
+    // Groups on other hosts may each run another version, which the registry checks.
+    let postgres = postgres.filter(|_| forecast.is_local());
     let bin_dir =
         postgres.and_then(|major| reeve_server_restore::find_programs(None, &major.to_string()).ok());
     if let Some(major) = postgres.filter(|_| bin_dir.is_none()) {
@@ -92,8 +99,11 @@ pub(super) async fn run(
     if let Some(machine) = machine.filter(|machine| purpose != Purpose::DryRun || !is_in_use(machine)) {
         machine.bin_dir = bin_dir;
         machine.needs_pgbackrest = postgres.is_some();
+        machine.needs_agent = forecast.is_local();
         let is_lost = |group: &&GroupForecast| forecast.obstacle(group, &answering, postgres).is_none();
-        if let Some(group) = forecast.groups.iter().find(is_lost).filter(|_| !machine.runs_postgres()) {
+        if let Some(group) =
+            forecast.groups.iter().find(is_lost).filter(|_| machine.needs_agent && !machine.runs_postgres())
+        {
             let what = format!("{} cannot be recovered on this machine", group.name);
             let failure = Failure::error(what, "reeve-agent-external runs no PostgreSQL");
             problems.push(failure.fix("install the package reeve-agent in its place"));

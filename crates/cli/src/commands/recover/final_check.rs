@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use reeve_client::v1::{self, Evacuation};
 
+use super::progress::Progress;
 use crate::commands::backup::store;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -12,9 +13,9 @@ const REGISTRY_BACKUP_WAIT: Duration = Duration::from_secs(60);
 const BASE_BACKUP_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(250);
 
-/// Waits for a registry backup that is newer than the recoveries, and for the new group's first base backup if the
+/// Waits for a registry backup that is newer than the recoveries, and for each new group's first base backup if the
 /// fleet archives WAL. Warns if either does not appear.
-pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &str, archives_wal: bool) {
+pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], progress: &Progress) {
     let ends = recoveries.iter().filter_map(|recovery| recovery.end_time);
     let Some(ended) = ends.map(|time| (time.seconds, time.nanos)).max() else {
         return;
@@ -25,11 +26,13 @@ pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &
             "warning: no backup of the registry from after the recovery was found in the store; see `reeve status`",
         );
     }
-    if archives_wal && !wait_for_base_backup(admin, group).await.unwrap_or(false) {
-        admin.print_warning(&format!(
+    for group in progress.targets() {
+        if progress.archives_wal() && !wait_for_base_backup(admin, group.as_str()).await.unwrap_or(false) {
+            admin.print_warning(&format!(
             "warning: {group} has reported no base backup yet. If {group} is lost before its first base backup, the \
              writes since this recovery are lost; see `reeve backup base ls`"
         ));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Fences the lost groups, starts this machine's agent, and recovers the groups into the agent's new group.
+//! Fences the lost groups, starts or waits for the new groups, and recovers the lost groups into them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use reeve_proto::paging;
 
 use super::outcome::{Outcome, State};
 use super::progress::Progress;
-use super::{behind, settings};
+use super::{behind, settings, targets};
 use crate::commands::group::evacuation;
 use crate::commands::{op, schema};
 use crate::failure::{Exit, Failure, refused};
@@ -26,6 +26,8 @@ pub(super) struct Recovered {
     pub evacuations: Vec<Evacuation>,
     /// A note for each channel whose recovered tenants need a rollout.
     pub behind: Vec<Note>,
+    /// The API addresses of the registry's nodes, including those that have joined during the recovery.
+    pub nodes: Vec<String>,
 }
 
 /// Fences and recovers the lost groups. `answering` lists the old fleet's addresses that accepted a connection.
@@ -71,15 +73,20 @@ pub(super) async fn recover(
             false => format!("{name} does not answer, and is now fenced"),
         });
     }
-    let target = forecast.new_group.as_str();
-    if !lost.is_empty() {
-        admin.print_note(&format!("starting PostgreSQL as the new group {target}"));
-        machine.start_agent(admin, &machine.agent_name_in(target), forecast.region.as_str(), target).await?;
-    }
-    // Tenants that an earlier run has recovered must keep the settings that they have.
-    let is_empty = listed.iter().all(|now| now.name != target || now.databases == 0);
-    if let Some((_, largest)) = lost.iter().max_by_key(|(_, now)| now.databases).filter(|_| is_empty) {
-        settings::copy(&largest.name, target, admin).await?;
+    for target in progress.targets() {
+        let name = target.as_str();
+        if forecast.is_local() {
+            admin.print_note(&format!("starting PostgreSQL as the new group {name}"));
+            machine.start_agent(admin, &machine.agent_name_in(name), forecast.region.as_str(), name).await?;
+        } else {
+            targets::wait_for(target, &forecast.region, admin).await?;
+        }
+        // Tenants that an earlier run has recovered must keep the settings that they have.
+        let is_empty = listed.iter().all(|now| now.name != name || now.databases == 0);
+        let sources = lost.iter().filter(|(group, _)| forecast.target_of(&group.name) == target);
+        if let Some((_, largest)) = sources.max_by_key(|(_, now)| now.databases).filter(|_| is_empty) {
+            settings::copy(&largest.name, name, admin).await?;
+        }
     }
     let mut evacuations: Vec<Evacuation> = Vec::new();
     for (group, now) in lost {
@@ -113,7 +120,10 @@ pub(super) async fn recover(
     tenants.retain(|one| progress.outcomes.get(&one.id).is_some_and(|known| known.state == State::Recovered));
     let channels = schema::list(admin).await?.schemas;
     let behind = channels.iter().filter_map(|channel| behind::note(channel, &tenants)).collect();
-    Ok(Recovered { answering, evacuations, behind })
+    let request = admin.ask(v1::GetClusterRequest::default());
+    let nodes = admin.api()?.cluster().get_cluster(request).await?.into_inner().nodes;
+    let nodes = nodes.into_iter().map(|node| node.api_address).collect();
+    Ok(Recovered { answering, evacuations, behind, nodes })
 }
 
 /// Set for a tenant that came with its whole server and failed the isolation checks. A load of the same data into a new
@@ -210,7 +220,7 @@ async fn recover_group(
             let request = v1::RecoverGroupRequest {
                 request_id: reeve_client::request_id(),
                 group: name.to_owned(),
-                to_group: progress.forecast.new_group.to_string(),
+                to_group: progress.forecast.target_of(&group.name).to_string(),
                 confirm: name.to_owned(),
                 tenants,
                 logical,

@@ -19,6 +19,19 @@ pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, Failure> {
     })
 }
 
+/// Reads the root key of a new cluster, which must be 64 hex digits.
+pub(crate) fn read_root_key(path: &Path) -> Result<Zeroizing<String>, Failure> {
+    let pasted = Zeroizing::new(files::read_text(path)?);
+    let is_plain =
+        |text: &Zeroizing<String>| KeyFile::parse(text).is_some_and(|file| file.plain_key().is_some());
+    let key = normalise(&pasted).filter(is_plain).ok_or_else(|| {
+        let why = "a new cluster needs 64 hex digits, and cannot use a recovery key";
+        Failure::usage(format!("{} is not a root key", path.display()), why)
+            .fix("create one with `openssl rand -hex 32`")
+    })?;
+    Ok(Zeroizing::new(key.trim().to_owned()))
+}
+
 /// Whether the text is a recovery key, which should be kept offline.
 pub(super) fn is_recovery_key(text: &str) -> bool {
     KeyFile::parse(text).is_some_and(|file| file.recovery_key().is_some())

@@ -10,13 +10,14 @@ mod behind;
 mod check;
 mod final_check;
 mod groups;
-mod key;
+pub(crate) mod key;
 mod outcome;
 mod progress;
 mod rehearsal;
 mod report;
 mod settings;
 mod source;
+mod targets;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -24,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
-use reeve_domain::cluster::registry_restore::forecast::Forecast;
+use reeve_domain::cluster::registry_restore::forecast::{Forecast, Target};
 use reeve_domain::cluster::registry_restore::ownership::Takeover;
 use reeve_domain::consequence::Kind;
 use reeve_installer::machine::Machine;
@@ -65,6 +66,19 @@ pub struct Recover {
     /// Such rows are in a WAL archive that the registry's backup does not know, or in the store's copy or original.
     #[arg(long)]
     accept_older_rows: bool,
+    /// Recover into these new groups on other hosts, and start no agent here
+    ///
+    /// Each entry is NEW, or LOST=NEW to choose where a lost group goes. Other lost groups go to the first plain NEW,
+    /// or else to the first entry. The command waits until you have invited each group's first member. Add standbys
+    /// afterwards, because only a group without standbys can restore a whole server.
+    #[arg(
+        long = "into",
+        value_delimiter = ',',
+        value_parser = targets::parse,
+        conflicts_with_all = ["rehearse", "allow", "port"],
+        value_name = "GROUPS"
+    )]
+    targets: Vec<Target>,
     /// Recover into a temporary folder, report the result, and delete the folder
     ///
     /// A rehearsal only reads the store, so production can keep running. It needs space for all databases in /var/tmp,
@@ -96,7 +110,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         None => None,
     };
     let purpose = if args.trial.dry_run { Purpose::DryRun } else { Purpose::Recovery };
-    let mut checked = check::run(&source, machine.as_mut(), earlier.as_ref(), purpose).await?;
+    let mut checked = check::run(&source, machine.as_mut(), earlier.as_ref(), &args.targets, purpose).await?;
     if earlier.is_none() && !args.accept_older_rows {
         let problem = check::outdated_registry(&checked, || source.newest_registry_backup());
         let problems = [problem, check::outdated_store(&checked)];
@@ -121,17 +135,22 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
             restore_registry(&source, machine, &args.admin, checked.postgres, &checked.takeover(), session)?
         }
     };
+    // The next run uses these targets, unless it names others.
+    progress.forecast.targets = std::mem::take(&mut checked.forecast.targets);
+    progress.postgres = checked.postgres;
+    progress.save(machine)?;
     let admin = start_registry(source.folder(), machine, &progress, session).await?;
     if is_continued && source.folder().is_none() && !progress.forecast.store.is_empty() {
         let Forecast { store, region, .. } = &progress.forecast;
         store::replace_options(store, region.as_str(), &source.url, &args.bucket, &admin).await?;
     }
     let recovered = groups::recover(machine, &mut progress, checked.answering, &admin).await?;
-    if let Err(failure) = machine.account.save_sql_identity(&progress.forecast.cluster, &admin).await {
+    if progress.forecast.is_local()
+        && let Err(failure) = machine.account.save_sql_identity(&progress.forecast.cluster, &admin).await
+    {
         session.print_warning(&format!("warning: {}", failure.doing("`reeve psql` has no identity yet")));
     }
-    let new_group = progress.forecast.new_group.as_str();
-    final_check::protect(&admin, &recovered.evacuations, new_group, progress.postgres.is_some()).await;
+    final_check::protect(&admin, &recovered.evacuations, &progress).await;
     let report = Report::actual(&progress, &recovered, machine, &source);
     session.print(&report)?;
     if let Some(instructions) = machine.instructions() {
@@ -201,5 +220,5 @@ async fn start_registry(
     // A backup from an earlier release has a lower version, at which a recovery would not compare its sources.
     machine.wait_for_newest_version(&admin).await?;
     // Groups without a WAL archive lose nothing on a machine that cannot archive.
-    Ok(if progress.postgres.is_none() { admin.accepting(Kind::NoPitr) } else { admin })
+    Ok(if progress.archives_wal() { admin } else { admin.accepting(Kind::NoPitr) })
 }

@@ -30,7 +30,8 @@ pub(super) struct Progress {
     pub cluster_id: String,
     pub node_id: u64,
     pub forecast: Forecast,
-    /// The new group's major version of PostgreSQL. `None` means the newest installed version.
+    /// The new group's major version of PostgreSQL. `None` means the newest installed version, or that other hosts
+    /// provide the new groups.
     pub postgres: Option<u32>,
     /// The groups that this recovery has identified as lost. A later run cannot identify them by probing again,
     /// because the new server may be listening at a lost group's address.
@@ -83,6 +84,19 @@ impl Progress {
             return Err(failure.fix("repeat the command with that store, --host and --port"));
         }
         Ok(Some(progress))
+    }
+
+    /// The new groups that take the lost groups' tenants.
+    pub(super) fn targets(&self) -> BTreeSet<&Name> {
+        self.lost.iter().map(|lost| self.forecast.target_of(lost)).collect()
+    }
+
+    /// Whether the new groups must archive their WAL, because a lost group did.
+    pub(super) fn archives_wal(&self) -> bool {
+        match self.forecast.is_local() {
+            true => self.postgres.is_some(),
+            false => self.forecast.postgres(&BTreeSet::new()).is_some(),
+        }
     }
 
     pub(super) fn save(&self, machine: &Machine) -> Result<(), Failure> {

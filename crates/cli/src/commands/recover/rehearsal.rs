@@ -56,7 +56,7 @@ async fn recover(
     machine: &mut Machine,
     session: &Session,
 ) -> Result<Report, Failure> {
-    let mut checked = check::run(source, Some(machine), None, Purpose::Rehearsal).await?;
+    let mut checked = check::run(source, Some(machine), None, &[], Purpose::Rehearsal).await?;
     if !args.accept_older_rows {
         let problem = check::outdated_registry(&checked, || source.newest_registry_backup());
         checked.problems.extend(problem);

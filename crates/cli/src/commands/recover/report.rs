@@ -1,8 +1,10 @@
 //! The report of a recovery or of its dry run: every tenant, and what the operator must do next.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reeve_client::v1::Evacuation;
+use reeve_domain::cluster::registry_restore::forecast::GroupForecast;
 use reeve_domain::cluster::registry_restore::recovery_store::Note;
 use reeve_installer::machine::Machine;
 use serde::Serialize;
@@ -21,13 +23,22 @@ use crate::output::{Page, Show, col, lines, pairs, rounded_duration, table, to_t
 #[derive(Serialize)]
 pub(super) struct Report {
     cluster: String,
+    /// The store's region.
+    region: String,
     /// When the registry's backup was made. The registry has lost all later changes.
     registry_backup_time: String,
     /// The registry's new address, which services must use. Empty in a dry run without root privileges.
     address: String,
     console: String,
-    /// The new group. Empty if no group is recovered.
+    /// The new group that takes the largest lost group. Empty if no group is recovered.
     group: String,
+    old_groups: Vec<OldGroup>,
+    /// In a dry run, the addresses of the old fleet at which a server answers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    answering: Vec<String>,
+    /// In a dry run, what would prevent the recovery.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_checks: Vec<String>,
     /// The services whose identities are valid in the recovered registry.
     services: Vec<String>,
     tenants: Vec<Row>,
@@ -39,6 +50,15 @@ pub(super) struct Report {
     rehearsal_ms: Option<u64>,
 }
 
+#[derive(Serialize)]
+struct OldGroup {
+    name: String,
+    /// The new group that takes its tenants. Empty if the group is left alone.
+    to: String,
+    /// The major version of PostgreSQL that wrote its WAL archive.
+    postgres: Option<u32>,
+}
+
 impl Report {
     /// The report of a dry run.
     pub(super) fn expected(
@@ -48,9 +68,12 @@ impl Report {
         source: &Source,
     ) -> Report {
         let Checked { forecast, answering, postgres, .. } = checked;
-        let facts = Facts { forecast, answering, postgres: *postgres, progress, is_dry_run: true };
+        let facts =
+            Facts { forecast, answering, postgres: *postgres, progress, is_dry_run: true, nodes: &[] };
         let machine = machine.filter(|one| checked.production.is_none() || one.existing_files().is_empty());
         let mut report = Report::new(&facts, &[], machine, &source.key);
+        report.answering = checked.production.iter().chain(answering).cloned().collect();
+        report.failed_checks = checked.problems.iter().map(|problem| problem.what.clone()).collect();
         if machine.is_none() {
             let next = "repeat the dry run with sudo, on the machine that would take over";
             report.notes.push(Note::new("not checked: this machine", next));
@@ -107,13 +130,24 @@ impl Report {
         };
         let mut notes = facts.notes(machine, key);
         notes.extend(recoveries.iter().filter_map(unknown::warning).map(|warning| Note::new(warning, "")));
-        let has_group = forecast.groups.iter().any(|group| facts.obstacle(group).is_none());
+        let target = |group: &GroupForecast| {
+            facts.obstacle(group).is_none().then(|| forecast.target_of(&group.name).to_string())
+        };
+        let old_group = |group: &GroupForecast| OldGroup {
+            name: group.name.to_string(),
+            to: target(group).unwrap_or_default(),
+            postgres: group.postgres,
+        };
         Report {
             cluster: forecast.cluster.clone(),
+            region: forecast.region.to_string(),
             registry_backup_time: forecast.saved.rfc3339(),
             address: machine.map(|machine| machine.advertised().api).unwrap_or_default(),
             console: machine.map(Machine::console_url).unwrap_or_default(),
-            group: if has_group { forecast.new_group.to_string() } else { String::new() },
+            group: forecast.groups.iter().find_map(target).unwrap_or_default(),
+            old_groups: forecast.groups.iter().map(old_group).collect(),
+            answering: Vec::new(),
+            failed_checks: Vec::new(),
             services: forecast.services.clone(),
             tenants,
             unknown: UnknownDatabases::of(&all),
@@ -165,12 +199,14 @@ impl Show for Report {
         };
         let head =
             [col("TENANT"), col("STATE"), col("FROM"), col("RESTORED TO"), wide("ID"), wide("OPERATION")];
+        let targets: BTreeSet<&str> =
+            self.old_groups.iter().map(|group| group.to.as_str()).filter(|to| !to.is_empty()).collect();
         let mut page = pairs([
             ("cluster", self.cluster.clone()),
             ("registry as of", to_the_second(&self.registry_backup_time)),
             ("address", self.address.clone()),
             ("console", self.console.clone()),
-            ("new group", self.group.clone()),
+            ("new group", Vec::from_iter(targets).join(", ")),
             ("services", self.services.join(", ")),
         ])
         .and(table(head, self.tenants.iter().map(row)).or("the registry's backup has no tenants"));
@@ -205,12 +241,10 @@ fn with_next(what: &str, next: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeMap;
 
     use reeve_client::v1::{EvacuatedTenant, evacuated_tenant};
-    use reeve_domain::cluster::registry_restore::forecast::{
-        Expected, Forecast, GroupForecast, TenantForecast,
-    };
+    use reeve_domain::cluster::registry_restore::forecast::{Expected, Forecast, TenantForecast};
     use reeve_domain::tenant::Status;
     use reeve_domain::values::{Name, Slug};
     use reeve_domain::{Stamp, TenantId};
@@ -218,6 +252,8 @@ mod tests {
     use super::*;
     use crate::commands::recover::check::outdated_registry;
     use crate::commands::recover::source::Restored;
+    use crate::commands::recover::targets;
+    use crate::failure::Exit;
     use crate::output::ToJson;
 
     fn group(name: &str, region: &str, tenants: &[(u64, &str, Expected)]) -> GroupForecast {
@@ -248,6 +284,8 @@ mod tests {
             region: Name::parse("vn").unwrap(),
             store: "vn".to_owned(),
             new_group: Name::parse("vn-3").unwrap(),
+            used_names: ["vn-1", "vn-2", "eu-1"].map(|name| Name::parse(name).unwrap()).into(),
+            targets: Vec::new(),
             nodes: Vec::new(),
             peers: Vec::new(),
             services: Vec::new(),
@@ -266,8 +304,14 @@ mod tests {
         let forecast = forecast();
         let answering: BTreeSet<String> = answering.iter().map(|address| (*address).to_owned()).collect();
         let is_dry_run = progress.is_none();
-        let facts =
-            Facts { forecast: &forecast, answering: &answering, postgres: Some(15), progress, is_dry_run };
+        let facts = Facts {
+            forecast: &forecast,
+            answering: &answering,
+            postgres: Some(15),
+            progress,
+            is_dry_run,
+            nodes: &[],
+        };
         Report::new(&facts, &[], None, "")
     }
 
@@ -287,9 +331,50 @@ mod tests {
             postgres: Some(15),
             progress: Some(&progress),
             is_dry_run: failures.is_empty(),
+            nodes: &[],
         };
         let report = Report::new(&facts, &[], None, "");
         report.tenants.into_iter().map(|row| (row.outcome.state, row.next)).collect()
+    }
+
+    fn into(entries: &str) -> Forecast {
+        Forecast {
+            targets: entries.split(',').map(|entry| targets::parse(entry).unwrap()).collect(),
+            ..forecast()
+        }
+    }
+
+    #[test]
+    fn a_target_needs_an_unused_name_and_an_old_group_that_is_named_once() {
+        for (entries, expected) in [
+            ("a, VN-2 = b", None),
+            ("vn-1=a,vn-2=a", None),
+            ("a,vn-2", Some(Exit::Conflict)),
+            ("vn-1=a,vn-1=b", Some(Exit::Usage)),
+            ("vn-9=a", Some(Exit::Usage)),
+        ] {
+            assert_eq!(targets::check(&into(entries)).first().map(|one| one.exit), expected, "{entries}");
+        }
+        assert!(["", "a=", "=a", "a=b=c"].into_iter().all(|bad| targets::parse(bad).is_err()));
+    }
+
+    #[test]
+    fn the_report_names_the_target_of_each_old_group() {
+        let mut forecast = into("a,vn-2=b");
+        forecast.groups[1].tenants[0].source = Expected::OtherStore(Name::parse("other").unwrap());
+        let facts = Facts {
+            forecast: &forecast,
+            answering: &BTreeSet::new(),
+            postgres: None,
+            progress: None,
+            is_dry_run: true,
+            nodes: &[],
+        };
+        let report = Report::new(&facts, &[], None, "");
+        let pairs: Vec<(&str, &str)> =
+            report.old_groups.iter().map(|group| (group.name.as_str(), group.to.as_str())).collect();
+        assert_eq!(pairs, [("vn-1", "a"), ("vn-2", "b"), ("eu-1", "")]);
+        assert!(report.tenants[0].next.contains("group recover vn-2 --to b "), "{}", report.tenants[0].next);
     }
 
     #[test]
@@ -388,6 +473,7 @@ mod tests {
             postgres: Some(15),
             progress: None,
             is_dry_run: true,
+            nodes: &[],
         };
         for row in Report::new(&facts, &[], None, "").tenants {
             let is_marked = row.outcome.warnings.iter().any(|warning| warning.contains("vn-4.1.0"));

@@ -6,7 +6,7 @@
 //! Each step is skipped if it is already done, so the command can be repeated after a failure.
 
 mod receiver;
-mod store;
+pub(crate) mod store;
 mod summary;
 
 use clap::Args;

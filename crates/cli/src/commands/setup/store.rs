@@ -14,14 +14,14 @@ use crate::session::Session;
 const REGISTRY_BACKUP_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(250);
 
-pub(super) struct FirstStore {
+pub(crate) struct FirstStore {
     pub url: String,
     location: Location,
     bucket: Bucket,
 }
 
 impl FirstStore {
-    pub(super) fn new(text: &str, bucket: Bucket) -> Result<FirstStore, Failure> {
+    pub(crate) fn new(text: &str, bucket: Bucket) -> Result<FirstStore, Failure> {
         let url = store::url_of(text)?;
         Ok(FirstStore { location: store::location_of(&url, &bucket)?, url, bucket })
     }
@@ -35,7 +35,7 @@ impl FirstStore {
 
     /// Checks that no other cluster uses the store. If the store is a bucket and `is_read_only` is false, also writes
     /// and deletes a test object.
-    pub(super) async fn check(&self, is_read_only: bool) -> Result<(), Failure> {
+    pub(crate) async fn check(&self, is_read_only: bool) -> Result<(), Failure> {
         let (options, keys) = match self.folder() {
             // Opening a missing folder would create it.
             Some(folder) if !folder.is_dir() => return Ok(()),

@@ -32,6 +32,12 @@ pub struct Forecast {
     pub store: String,
     /// A name for the new group and its agent. No group, agent or WAL archive has had this name.
     pub new_group: Name,
+    /// The names that a group, an agent or a WAL archive has had.
+    #[serde(default)]
+    pub used_names: BTreeSet<Name>,
+    /// The new groups that the operator has chosen on other hosts. If there are any, `new_group` is not created.
+    #[serde(default)]
+    pub targets: Vec<Target>,
     /// The old nodes' API addresses.
     pub nodes: Vec<String>,
     /// The old nodes' peer addresses.
@@ -49,6 +55,14 @@ pub struct Forecast {
     #[serde(default)]
     pub newer_copies: Vec<String>,
     pub notes: Vec<Note>,
+}
+
+/// A new group that other hosts provide.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// The old group whose tenants it takes.
+    pub lost: Option<Name>,
+    pub new: Name,
 }
 
 /// One group of the old fleet.
@@ -120,12 +134,15 @@ pub fn of(state: &State, store: &Store, inventory: &Inventory, saved: Stamp, not
         Reverse((archived.count(), group.tenants.len()))
     });
     let services = state.principals.values().filter(|p| p.role == Role::Service && !p.revoked);
+    let used_names = used_names(state, store, inventory);
     Forecast {
         cluster: state.cluster.name.clone(),
         saved,
         region: store.region.clone(),
         store: store.name.to_string(),
-        new_group: unused_name(state, store, inventory),
+        new_group: unused_name(&store.region, &used_names),
+        used_names,
+        targets: Vec::new(),
         nodes: state.nodes.values().map(|node| node.api.clone()).collect(),
         peers: state.nodes.values().map(|node| node.peer.clone()).collect(),
         services: services.filter_map(|p| p.id.rsplit('/').next()).map(str::to_owned).collect(),
@@ -224,22 +241,37 @@ fn unless_deleted(state: &State, tenant: &Tenant, inventory: &Inventory, source:
     }
 }
 
-/// The first unused name among REGION-1, REGION-2 and so on. `db-N` is used if the region's name is too long.
-fn unused_name(state: &State, store: &Store, inventory: &Inventory) -> Name {
+fn used_names(state: &State, store: &Store, inventory: &Inventory) -> BTreeSet<Name> {
     let archives =
         inventory.archives.keys().filter_map(|folder| recovery_store::reference(&store.name, folder));
-    let archived: BTreeSet<Name> = archives.map(|at| at.group).collect();
-    let is_unused = |name: &Name| {
-        !state.groups.contains_key(name)
-            && !state.principals.contains_key(&principal::agent_principal(state, name))
-            && !archived.contains(name)
-    };
+    let principals = state.principals.values().filter_map(|p| Name::parse(p.id.rsplit('/').next()?).ok());
+    let agents =
+        principals.filter(|name| state.principals.contains_key(&principal::agent_principal(state, name)));
+    let groups = state.groups.values().map(|group| group.name.clone());
+    groups.chain(agents).chain(archives.map(|at| at.group)).collect()
+}
+
+/// The first unused name among REGION-1, REGION-2 and so on. `db-N` is used if the region's name is too long.
+fn unused_name(region: &Name, used: &BTreeSet<Name>) -> Name {
     let name = |prefix: &str, number: u32| Name::parse(&format!("{prefix}-{number}")).ok();
-    let mut names = (1..u32::MAX).filter_map(|n| name(store.region.as_str(), n).or_else(|| name("db", n)));
-    names.find(is_unused).unwrap_or_else(|| store.region.clone())
+    let mut names = (1..u32::MAX).filter_map(|n| name(region.as_str(), n).or_else(|| name("db", n)));
+    names.find(|name| !used.contains(name)).unwrap_or_else(|| region.clone())
 }
 
 impl Forecast {
+    /// Whether the machine that runs the recovery also runs the new group.
+    pub fn is_local(&self) -> bool {
+        self.targets.is_empty()
+    }
+
+    /// The group that takes the tenants of `lost`. If no target names `lost`, this is the first target that names no
+    /// old group, or else the first target.
+    pub fn target_of(&self, lost: &Name) -> &Name {
+        let find = |lost: Option<&Name>| self.targets.iter().find(|target| target.lost.as_ref() == lost);
+        let target = find(Some(lost)).or(find(None)).or(self.targets.first());
+        target.map_or(&self.new_group, |target| &target.new)
+    }
+
     /// The major version of PostgreSQL that the new group needs, or `None` if no lost group has a WAL archive.
     /// `answering` lists the addresses of the old servers that still answer.
     pub fn postgres(&self, answering: &BTreeSet<String>) -> Option<u32> {

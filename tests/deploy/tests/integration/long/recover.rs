@@ -10,12 +10,55 @@ use anyhow::{Context, Result, ensure};
 use reeve_support::s3::{BUCKET, Options, Server};
 use serde_json::Value;
 
+use crate::fixture::service::Service;
 use crate::fixture::{list, run, text, wait};
 use crate::recover::{
     TENANTS, archive_wal, create_tenants, destroy, fill, has_rows, machine, set_up, set_up_machine, sql,
     states, test_folder, wait_for_registry_backup, wait_for_segment,
 };
 use crate::setup::User;
+
+#[test]
+fn a_recovery_waits_for_a_group_on_another_host_and_restores_the_whole_server_there() -> Result<()> {
+    let dir = test_folder()?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    set_up_machine(&user, "store")?;
+    user.ok("group config set local-1 timezone=Asia/Ho_Chi_Minh")?;
+    create_tenants(&user)?;
+    let (port, options) = machine()?;
+    let (node, _) = options.split_once(" --postgres-port").context("no port for PostgreSQL")?;
+    let recover = format!("recover store --key-file pasted.key {node}");
+    wait_for_registry_backup(&user, &recover)?;
+    for (slug, rows) in TENANTS {
+        fill(&user, slug, rows)?;
+    }
+    archive_wal(&user, "instances")?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+
+    user.fails(&format!("{recover} --into local-1=next --timeout 20s"), 7, "next has no primary")?;
+    user.ok(&format!(
+        "host invite agent 127.0.0.1 --name next-0 --region local --group next --allow 127.0.0.1 --port {} \
+         --http 127.0.0.1:{} --out invitation",
+        port + 4,
+        port + 13
+    ))?;
+    user.ok("host join invitation --dir next-0")?;
+    let _agent = Service::start("reeve-agent", &at("next-0/agent.toml"))?;
+    // The second run remembers --into.
+    let report = user.json(&recover)?;
+    ensure!(states(&report) == ["recovered"; 2] && report["group"] == "next", "{report}");
+    ensure!(list(&report["tenants"]).all(|row| row["method"] == "server"), "{report}");
+    ensure!(!at("home/agent/agent.toml").exists(), "the recovery started an agent");
+
+    user.ok("cluster join-token --role service --name checker --out checker.token")?;
+    user.ok("cluster enroll --token-file checker.token --name main-sql")?;
+    for (slug, rows) in TENANTS {
+        has_rows(&user, slug, rows)?;
+        ensure!(sql(&user, slug, "SHOW timezone")? == "Asia/Ho_Chi_Minh");
+    }
+    Ok(())
+}
 
 #[test]
 fn a_rehearsal_writes_to_no_store_and_a_recovery_only_to_the_one_that_it_was_given() -> Result<()> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use reeve_domain::audit::store::{self as audit_store, UsedStore};
 use reeve_domain::backup::wal_archive::{self, Range};
 use reeve_domain::backup::{Backup, Command, store};
-use reeve_domain::cluster::registry_restore::forecast::{self, Expected, Forecast, Obstacle};
+use reeve_domain::cluster::registry_restore::forecast::{self, Expected, Forecast, Obstacle, Target};
 use reeve_domain::cluster::registry_restore::other_copies::{self, Holdings};
 use reeve_domain::cluster::registry_restore::ownership::{self, Takeover};
 use reeve_domain::cluster::registry_restore::recovery_store::{self, FoundArchive, FoundDeletion, Inventory};
@@ -71,6 +71,22 @@ fn an_archive_is_used_to_its_real_end_even_if_the_registry_backup_is_out_of_date
     assert!(wal_archive::of(&state, &name("vn-1")).is_empty());
     assert_eq!(source(&forecast), &Expected::Nothing);
     assert!(has_note(&forecast, "vn-1.42.0 is not in the store"), "{forecast:?}");
+}
+
+#[test]
+fn a_lost_group_goes_to_its_own_target_or_else_to_the_first_free_one() {
+    let (_, mut forecast) = adopt(&archiving(), &inventory(MOVED, &[("gone.7.0", 1)]), Vec::new());
+    assert!(["vn-1", "gone"].into_iter().all(|used| forecast.used_names.contains(&name(used))));
+    assert_eq!(forecast.target_of(&name("vn-1")), &forecast.new_group);
+    for (targets, expected) in [
+        ([(None, "a"), (Some("vn-1"), "b")], "b"),
+        ([(Some("vn-2"), "a"), (None, "b")], "b"),
+        ([(Some("vn-2"), "a"), (Some("vn-3"), "b")], "a"),
+    ] {
+        forecast.targets =
+            targets.map(|(lost, new)| Target { lost: lost.map(name), new: name(new) }).to_vec();
+        assert_eq!(forecast.target_of(&name("vn-1")), &name(expected));
+    }
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Policy {
         days.into_iter().max().unwrap_or_default().saturating_mul(DAY_MS)
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), Refusal> {
         let lengths = [
             ("policy.every", self.every_ms),
             ("policy.drill_every", self.drill_every_ms),

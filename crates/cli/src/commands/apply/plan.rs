@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use reeve_domain::backup::Policy;
 use reeve_domain::consequence::{self, Consequence, some_names};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Problems;
 use super::diff::{self, Difference};
@@ -25,6 +26,8 @@ pub(super) struct Plan {
     pub problems: Problems,
     /// The number of objects in the files.
     pub listed: usize,
+    /// The fleet's backup policy after the plan. A tenant's own policy takes its omitted fields from it.
+    pub backup_policy: Policy,
     stage: usize,
     /// By the key of each kind that was read: its objects' names, and whether each exists already.
     exists: BTreeMap<&'static str, BTreeMap<String, bool>>,
@@ -180,6 +183,8 @@ impl Plan {
                     differences: diff::between(&object.to_json(), &Value::Null),
                     ..Step::new(object, Action::Remove, change)
                 }),
+                // The fleet always has such an object, so it is worth naming only if it differs from the default.
+                None if !K::IS_LIST && object.to_json() == json!({}) => {}
                 None => names.push(name),
             }
         }

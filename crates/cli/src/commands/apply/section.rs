@@ -139,7 +139,7 @@ impl<'de, K: Kind> Visitor<'de> for Listed<K> {
             } else if K::IS_LIST {
                 self.0 = map.next_value::<Option<Vec<Spanned<K>>>>()?.unwrap_or_default();
             } else {
-                self.0.push(map.next_value()?);
+                self.0.extend(map.next_value::<Option<Spanned<K>>>()?);
             }
         }
         Ok(self)

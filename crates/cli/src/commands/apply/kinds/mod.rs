@@ -1,5 +1,6 @@
 //! The kinds of object that the files can list.
 
+mod backup_policy;
 mod policy;
 mod region;
 
@@ -9,6 +10,7 @@ use super::section::{self, Section};
 pub(super) fn all() -> Vec<Box<dyn Section>> {
     vec![
         section::of::<region::Region>(),
+        section::of::<backup_policy::BackupPolicy>(),
         // Policies come last, because a new one may forbid the other changes.
         section::of::<policy::Policy>(),
     ]

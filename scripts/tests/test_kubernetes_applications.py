@@ -1,4 +1,7 @@
-"""Runs applications.sh and pool.sh against a Kubernetes API and a `reeve` that keep their state in files."""
+"""Runs applications.sh and pool.sh against a Kubernetes API and a `reeve` that keep their state in files.
+
+Also renders the chart's objects for applications.
+"""
 
 import base64
 import json
@@ -17,7 +20,6 @@ SCRIPTS = ROOT / "deploy/container"
 CURL = r"""#!/bin/bash
 cd "$(dirname "$0")"
 url=${!#} && file=${url##*/}
-[[ $url != *pods\?* ]] || file=pods
 [ -e "$file" ] || { printf 404; exit; }
 if [[ $* = *PATCH* ]]; then
     [ ! -e read-only ] || { printf '{"message": "forbidden"}403'; exit; }
@@ -72,7 +74,6 @@ class Fleet(unittest.TestCase):
         for name in ["reeve-portal", KEY, OWN]:
             self.put(name, {})
         self.put("tokens", {"tokens": [{"id": "own", "principal_id": "spiffe://main/svc/portal", "oidc_subjects": []}]})
-        self.put("pods", {"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}]})
         self.put("openid-configuration", {"issuer": "https://issuer.test"})
         self.put("jwks", {"keys": [{"kid": "a"}, {"kid": "b"}]})
         self.env = {
@@ -172,9 +173,9 @@ class Applications(Fleet):
 
     def test_a_problem_is_reported_and_holds_up_no_other_application(self) -> None:
         absent = {**POOL, "name": "absent", "secret": "absent"}
-        self.put("pods", {"items": []})
-        self.round(absent, POOL, reason="^failed: application absent: .*helm upgrade.*\nworking: .*no pod")
+        self.round(absent, POOL, reason="^failed: application absent: .*helm upgrade")
         own = self.data(OWN)
+        self.assertIn("REEVE_JOIN_TOKEN", own)
         for password in ["short", "ends-with-a-line-break\n"]:
             self.edit("reeve-portal", {"PGPASSWORD": password})
             self.round(POOL, reason="^failed: .*PGPASSWORD")
@@ -222,6 +223,39 @@ class Pool(Fleet):
         pool = self.start()
         (self.folder / "revoked").touch()
         self.assertEqual(pool.wait(30), 5)
+
+
+class Chart(unittest.TestCase):
+    def render(self, **applications: object) -> subprocess.CompletedProcess[str]:
+        helm = subprocess.run([ROOT / "scripts/tools/tool.sh", "helm"], capture_output=True, text=True, check=False)
+        if helm.returncode == 3 and not os.environ.get("CI"):
+            self.skipTest(helm.stderr)
+        values = {"image": {"repository": "reeve"}, "store": {"url": "s3://backups"}, "applications": applications}
+        command = [helm.stdout.strip(), "template", str(ROOT / "deploy/helm/reeve"), "--namespace=reeve", "--values=-"]
+        command.append("--show-only=templates/applications.yaml")
+        return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
+
+    def test_a_pool_gets_its_tenants_and_settings_and_a_client_gets_no_pool(self) -> None:
+        settings = {"max_client_conn": 1000000, "server_check_query": "select '$(NAMESPACE)'"}
+        ran = self.render(
+            portal={"namespace": "prod", "tenants": ["a"], "pool": {"settings": settings}},
+            worker={"namespace": "prod", "serviceAccount": "worker"},
+        )
+        for text in ["--tenant=a", "max_client_conn=1000000", "'$$(NAMESPACE)'", 'resourceNames: ["reeve-worker"]']:
+            self.assertIn(text, ran.stdout, ran.stderr)
+        self.assertNotIn("reeve-pool-worker", ran.stdout)
+
+    def test_values_that_would_be_ignored_or_would_share_a_secret_are_refused(self) -> None:
+        prod = {"namespace": "prod"}
+        cases: list[tuple[dict[str, object], str]] = [
+            ({"a": {"namespace": "reeve"}}, "another namespace"),
+            ({"a": prod | {"serviceAccount": "a", "tenants": ["a"]}}, "covers all tenants"),
+            ({"a": prod, "a-pool-key": prod}, "both use the Secret prod/reeve-a-pool-key"),
+            ({"a": prod | {"pool": {"settings": {"client_tls_sslmode": "disable"}}}}, "sets client_tls_sslmode"),
+        ]
+        for applications, message in cases:
+            with self.subTest(message):
+                self.assertIn(message, self.render(**applications).stderr)
 
 
 if __name__ == "__main__":

@@ -88,10 +88,7 @@ reconcile_pool() {
         REEVE_NODES: null, REEVE_JOIN_TOKEN: null, REEVE_IDENTITY: null, REEVE_OIDC_TOKEN_FILE: null
     }' <<<"$pair" | write_secret "$path" "$secret" || return
     jq --rawfile password <(printf %s "$password") '. + {$password}' <<<"$pair" | write_secret "$own" "$pool_secret" || return
-    keep_token "$own" "$pool_secret" "" || return
-    kube GET "pods?labelSelector=app.kubernetes.io/name=reeve-pool-$name" |
-        jq -en 'any(inputs.items[].status.conditions[]?; .type == "Ready" and .status == "True")' >/dev/null ||
-        waiting "application $name: no pod of the Deployment reeve-pool-$name is ready"
+    keep_token "$own" "$pool_secret" ""
 }
 
 # keep_token PATH SECRET RULE OPTIONS...: keeps a working enrollment token in a Secret. RULE is a text that changes

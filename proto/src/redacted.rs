@@ -52,6 +52,10 @@ mod tests {
                 "{:?}",
                 v1::StreamOrder { sink_url: secret(), signing_secret: secret(), ..Default::default() }
             ),
+            format!("{:?}", v1::CreateStreamRequest { signing_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::UpdateStreamRequest { signing_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateWebhookRequest { signing_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::UpdateWebhookRequest { signing_secret: secret(), ..Default::default() }),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!("{:?}", v1::UpdateStreamResponse { signing_secret: secret(), ..Default::default() }),

@@ -43,6 +43,7 @@ pub mod schema_upload;
 pub mod sequences;
 pub mod sessions;
 pub mod signed_record;
+pub mod sink_url;
 mod software;
 mod step_input;
 mod tenant;

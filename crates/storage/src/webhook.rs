@@ -43,6 +43,13 @@ pub fn secret_key(secret: &str) -> Option<Zeroizing<Vec<u8>>> {
     STANDARD.decode(encoded).ok().map(Zeroizing::new)
 }
 
+/// Like [`secret_key`], for a secret that a user chose. The key must have a length that the standard allows.
+pub fn chosen_key(secret: &str) -> Result<Zeroizing<Vec<u8>>, &'static str> {
+    secret_key(secret.trim()).filter(|key| (24..=64).contains(&key.len())).ok_or(
+        "must be whsec_ and 24 to 64 bytes in Base64; make one with `echo whsec_$(openssl rand -base64 32)`",
+    )
+}
+
 /// One signature in the header `webhook-signature`. `timestamp` is in seconds since 1970.
 pub fn sign(key: &[u8], id: &str, timestamp: u64, body: &[u8]) -> String {
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));

@@ -28,6 +28,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("tenant", NEVER),
                     ("channel", EMPTY_OR_NOT),
                     ("sink_url", NEVER),
+                    ("signing_secret", EMPTY_OR_NOT),
                     ("region", EMPTY_OR_NOT),
                     ("tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("tables[]", FieldKind::Text(is_table)),
@@ -54,6 +55,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("region", EMPTY_OR_NOT),
                     ("clear_credentials", ANY),
                     ("rotate_secret", ANY),
+                    ("signing_secret", EMPTY_OR_NOT),
                     ("overlap", FieldKind::Length(is_overlap)),
                     // `tables` is not tested, because it cannot be combined with the sample's `add_tables` and
                     // `remove_tables`. All three fields use the same parser, which the rows below test.

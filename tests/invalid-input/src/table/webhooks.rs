@@ -51,6 +51,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("event_types", FieldKind::Many(RULES_MAX)),
                 ("event_types[]", NEVER),
                 ("ca_pem", EMPTY_OR_NOT),
+                ("signing_secret", EMPTY_OR_NOT),
             ])
             .into_iter()
             .chain(credentials())
@@ -71,6 +72,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("all_event_types", FieldKind::OnlyBad(&ANY)),
                     ("clear_credentials", ANY),
                     ("rotate_secret", ANY),
+                    ("signing_secret", EMPTY_OR_NOT),
                     (
                         "overlap",
                         FieldKind::Length(|seconds, nanos| {

@@ -64,6 +64,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         sink_url: args.sink_url,
         region: args.region.unwrap_or_default(),
         tables: args.tables,
+        signing_secret: String::new(),
         credentials: args.credentials.read(Some(&args.nats))?,
         validate_only: args.trial.dry_run,
     });

@@ -79,6 +79,7 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         credentials: args.credentials.read(Some(&args.nats))?,
         clear_credentials: args.clear_credentials,
         rotate_secret: args.rotate_secret,
+        signing_secret: String::new(),
         overlap: args.overlap.and_then(|overlap| overlap.try_into().ok()),
         tables: args.tables,
         add_tables: args.add_tables,

@@ -4,56 +4,15 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reeve_convert::BadField;
-use reeve_domain::stream::allowed_hosts::{Destination, URL_BYTES_MAX};
+pub(crate) use reeve_convert::sink_url::{SinkUrl, parse};
 use reeve_proto::v1;
-use reeve_storage::sink_tls;
+use reeve_storage::{sink_tls, webhook};
+use zeroize::Zeroizing;
 
 /// The maximum size of one credential, after it is extracted from the file that the caller sent.
 const CREDENTIAL_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of the file that the caller sends for one credential. The file may also contain other text.
 const FILE_BYTES_MAX: usize = 64 << 10;
-
-/// A validated sink URL. It does not implement `Debug`, because the field `whole` may contain credentials.
-pub(crate) struct SinkUrl {
-    pub whole: String,
-    /// The URL without its user, password, query and HTTP path, because any of these parts may contain a secret token.
-    pub shown: String,
-    /// The host of the first server.
-    pub host: String,
-    pub is_http: bool,
-}
-
-pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
-    let bad = |why: &str| BadField::new("sink_url", why);
-    let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
-    let (credentials, rest) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
-    let is_list = |(_, after): (&str, &str)| after.contains(',');
-    if !scheme.to_ascii_lowercase().starts_with("http") && credentials.split_once('@').is_some_and(is_list) {
-        return Err(bad("give the user once, as in tls://USER:PASSWORD@a:4222,b:4222/subject"));
-    }
-    // A URL parser would end the host at a "/" or "?" in the password, and mistake part of the password for the host.
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"/?#\\".contains(&byte);
-    if !credentials.bytes().all(is_plain) {
-        return Err(bad("percent-encode /, ?, # and spaces in a password, and @ in a path"));
-    }
-    if text.len() > URL_BYTES_MAX {
-        return Err(bad(&format!("a URL has at most {URL_BYTES_MAX} characters")));
-    }
-    let servers = Destination::parse_all(&format!("{scheme}://{rest}")).map_err(|why| bad(&why))?;
-    let to = &servers[0];
-    if !to.is_http() && !is_subject(&to.path) {
-        return Err(bad("must end in a NATS subject without wildcards, such as /ehr.changes"));
-    }
-    let origins: Vec<String> = servers.iter().map(Destination::to_string).collect();
-    let origins = origins.join(",").replace(&format!(",{}://", to.scheme), ",");
-    let url = format!("{origins}{}", to.path);
-    Ok(SinkUrl {
-        whole: url.replacen("://", &format!("://{credentials}"), 1),
-        shown: if to.is_http() { origins } else { url },
-        is_http: to.is_http(),
-        host: to.host.clone(),
-    })
-}
 
 /// Validates and normalises credentials. Refuses a credential that cannot be used with this URL.
 pub(crate) fn credentials(
@@ -123,6 +82,17 @@ pub(crate) fn token(field: &str, text: &str) -> Result<String, BadField> {
     checked(field, text, bearer_token)
 }
 
+/// The key of a signing secret that the caller chose. `None` if `text` is empty.
+pub(crate) fn signing_key(text: &str, is_rotated: bool) -> Result<Option<Zeroizing<Vec<u8>>>, BadField> {
+    let why = match webhook::chosen_key(text) {
+        _ if text.is_empty() => return Ok(None),
+        Ok(_) if is_rotated => "cannot be given with rotate_secret",
+        Ok(key) => return Ok(Some(key)),
+        Err(why) => why,
+    };
+    Err(BadField::new("signing_secret", why))
+}
+
 fn checked(
     field: &str,
     text: &str,
@@ -168,13 +138,6 @@ fn nats_credentials(text: &str) -> Result<String, String> {
         "-----BEGIN NATS USER JWT-----\n{jwt}\n------END NATS USER JWT------\n\n\
          -----BEGIN USER NKEY SEED-----\n{seed}\n------END USER NKEY SEED------\n"
     ))
-}
-
-fn is_subject(path: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let subject = path.strip_prefix('/').unwrap_or_default();
-    let mut tokens = subject.split('.');
-    subject.len() <= 200 && tokens.all(|token| !token.is_empty() && token.bytes().all(is_plain))
 }
 
 #[cfg(test)]

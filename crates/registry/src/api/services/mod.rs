@@ -13,6 +13,7 @@ pub(super) mod bench;
 mod branch;
 pub(super) mod ca;
 pub(super) mod cdc;
+mod changed_fields;
 pub(super) mod checkpoint;
 pub(super) mod cluster;
 pub(super) mod compliance;

@@ -7,7 +7,7 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::access::role::{self, Action};
 use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::monitoring::receiver::{
-    self, CONFIGURED, Create, Outcome, Receiver, ReceiverCommand, TestResult,
+    self, CONFIGURED, Create, Outcome, Receiver, ReceiverCommand, Target, TestResult,
 };
 use reeve_domain::tenant::isolation::Severity;
 use reeve_domain::values::Name;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tracing::{info, warn};
 
+use super::changed_fields;
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::{self, ReadConsistency};
@@ -58,12 +59,40 @@ pub(super) async fn create(
             return Err(test_failed(call, new, why));
         }
     }
-    let state = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?.state;
-    let mut receiver = convert::receiver(&state, find(&state, &name)?);
+    let after = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?.state;
+    let new = find(&after, &name)?;
+    let mut receiver = convert::receiver(&after, new);
+    let mut changed_fields = Vec::new();
     if wire.validate_only {
         receiver.last_delivery_time = None;
+        if let Some(old) = state.alert_receivers.get(&name) {
+            // A secret that cannot be decrypted can still be replaced.
+            let stored = Secret::open(&ctx.node.authority, old).unwrap_or_default();
+            changed_fields = hidden_changes((old, &stored), (new, &secret));
+            let shown =
+                |one: &Receiver| (one.target.clone(), one.min_severity, one.labels.clone(), one.tenant_slugs);
+            if changed_fields.is_empty() && shown(old) == shown(new) {
+                call.review.take();
+            }
+        }
     }
-    Ok(v1::CreateReceiverResponse { receiver: Some(receiver), allowed_host })
+    Ok(v1::CreateReceiverResponse { receiver: Some(receiver), allowed_host, changed_fields })
+}
+
+fn hidden_changes((old, had): (&Receiver, &Secret), (new, has): (&Receiver, &Secret)) -> Vec<String> {
+    // A mail server's URL is stored in the target.
+    let url = |receiver: &Receiver, secret: &Secret| match &receiver.target {
+        Target::Email { host, port, tls, .. } => zeroize::Zeroizing::new(format!("{host}:{port} {tls:?}")),
+        _ => secret.url.clone(),
+    };
+    changed_fields::of(&[
+        ("secret_url", url(old, had).as_bytes(), url(new, has).as_bytes()),
+        ("secret_user", had.user.as_bytes(), has.user.as_bytes()),
+        ("password", had.password.as_bytes(), has.password.as_bytes()),
+        ("bearer_token", had.bearer_token.as_bytes(), has.bearer_token.as_bytes()),
+        ("routing_key", had.routing_key.as_bytes(), has.routing_key.as_bytes()),
+        ("ca_pem", old.ca_pem.as_bytes(), new.ca_pem.as_bytes()),
+    ])
 }
 
 /// Only a caller who sees every tenant may add a receiver.

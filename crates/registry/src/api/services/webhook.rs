@@ -19,7 +19,9 @@ use reeve_proto::v1;
 use reeve_proto::v1::webhook_service_server::WebhookService;
 use reeve_storage::webhook::secret_text;
 use tonic::{Request, Response, Status};
+use zeroize::Zeroizing;
 
+use super::changed_fields;
 use crate::api::context::{HandlerContext, ProposalOutcome};
 use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::pagination::{self, Page};
@@ -56,7 +58,7 @@ impl WebhookService for WebhookHandler {
         }
         Ok(Response::new(v1::CreateWebhookResponse {
             webhook: Some(shown(&outcome.state, hook, &hook.progress)),
-            secret_key: match wire.validate_only {
+            secret_key: match wire.validate_only || !wire.signing_secret.is_empty() {
                 true => String::new(),
                 false => self.secret(hook)?,
             },
@@ -69,8 +71,13 @@ impl WebhookService for WebhookHandler {
     ) -> Result<Response<v1::UpdateWebhookResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let update = self.update(&call, &wire)?;
+        let mut update = self.update(&call, &wire)?;
         let name = update.name.clone();
+        let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
+        let stored = before.webhooks.hooks.get(&name);
+        if let Some(stored) = stored {
+            self.drop_unchanged(&mut update, &stored.spec)?;
+        }
         let command = WebhookCommand::Update(Box::new(update));
         let outcome = self.propose(&call, key, command, wire.validate_only).await?;
         let hook = find(&outcome.state, &name)?;
@@ -80,7 +87,15 @@ impl WebhookService for WebhookHandler {
             // A retry must not get the secret of a later rotation, or of a newer webhook with the same name.
             _ => return Err(convert::refusal(&Refusal::RequestIdReused)),
         };
+        let mut changed_fields = Vec::new();
+        if let Some(stored) = stored.filter(|_| wire.validate_only) {
+            changed_fields = self.changed_fields(&stored.spec, &hook.spec)?;
+            if changed_fields.is_empty() && stored.spec.types == hook.spec.types && !wire.take_over {
+                call.review.take();
+            }
+        }
         Ok(Response::new(v1::UpdateWebhookResponse {
+            changed_fields,
             webhook: Some(shown(&outcome.state, hook, &self.ctx.node.webhooks.progress(hook))),
             secret_key,
         }))
@@ -238,7 +253,7 @@ impl WebhookHandler {
         Ok(Spec {
             origin: to.to_string(),
             url: self.seal(&name, "url", &to.url())?,
-            secret: self.new_secret(&name)?,
+            secret: self.new_secret(&name, sink::signing_key(&wire.signing_secret, false)?)?,
             name,
             ca_pem,
             types: BTreeSet::from_iter(types),
@@ -257,9 +272,11 @@ impl WebhookHandler {
         if wire.all_event_types && !types.is_empty() {
             return Err(BadField::new("all_event_types", "cannot be given with event_types").into());
         }
+        let signing_key = sink::signing_key(&wire.signing_secret, wire.rotate_secret)?;
+        let has_secret = wire.rotate_secret || signing_key.is_some();
         let overlap = match &wire.overlap {
             None => OVERLAP_DEFAULT,
-            Some(_) if !wire.rotate_secret => {
+            Some(_) if !has_secret => {
                 return Err(BadField::new("overlap", "needs rotate_secret").into());
             }
             Some(overlap) => time::length(overlap)
@@ -278,7 +295,7 @@ impl WebhookHandler {
             ca_pem: Some(given.ca_pem).filter(|pem| !pem.is_empty()),
             client_certificate,
             bearer_token,
-            secret: wire.rotate_secret.then(|| self.new_secret(&name)).transpose()?,
+            secret: has_secret.then(|| self.new_secret(&name, signing_key)).transpose()?,
             overlap_ms: overlap.as_millis() as u64,
             take_over: wire.take_over,
             name,
@@ -292,6 +309,52 @@ impl WebhookHandler {
             }
             false => Ok(update),
         }
+    }
+
+    /// The stored URL needs no take-over, and the stored secret must not end the overlap of the former one.
+    fn drop_unchanged(&self, update: &mut Update, stored: &Spec) -> Result<(), Status> {
+        let is_same = |part: &str, old: &Sealed, new: &Sealed| {
+            let (old, new) = (self.open(stored, part, Some(old)), self.open(stored, part, Some(new))?);
+            // A value that cannot be decrypted can still be replaced.
+            Ok::<_, Status>(old.is_ok_and(|old| changed_fields::is_same(&old, &new)))
+        };
+        if let Some((_, url)) = &update.url
+            && is_same("url", &stored.url, url)?
+        {
+            update.url = None;
+        }
+        if let Some(secret) = &update.secret
+            && is_same("secret", &stored.secret, secret)?
+        {
+            update.secret = None;
+        }
+        Ok(())
+    }
+
+    fn changed_fields(&self, old: &Spec, new: &Spec) -> Result<Vec<String>, Status> {
+        let mut changed =
+            changed_fields::of(&[("credentials.ca_pem", old.ca_pem.as_bytes(), new.ca_pem.as_bytes())]);
+        for (field, part, before, after) in [
+            ("url", "url", Some(&old.url), Some(&new.url)),
+            ("signing_secret", "secret", Some(&old.secret), Some(&new.secret)),
+            (
+                "credentials.client_cert_pem",
+                "client-certificate",
+                old.client_certificate.as_ref(),
+                new.client_certificate.as_ref(),
+            ),
+            (
+                "credentials.bearer_token",
+                "bearer-token",
+                old.bearer_token.as_ref(),
+                new.bearer_token.as_ref(),
+            ),
+        ] {
+            if !changed_fields::is_same(&self.open(old, part, before)?, &self.open(new, part, after)?) {
+                changed.push(field.to_owned());
+            }
+        }
+        Ok(changed)
     }
 
     /// Returns two encrypted values. The first holds the client certificate and its private key. The second holds the
@@ -311,15 +374,22 @@ impl WebhookHandler {
         authority.seal(&webhook::aad(name, part), text.as_bytes()).map_err(sealed)
     }
 
-    fn new_secret(&self, name: &Name) -> Result<Sealed, Status> {
-        let authority = &self.ctx.node.authority;
-        authority.new_key_sealed(&webhook::aad(name, "secret")).map_err(sealed)
+    /// An absent value is empty.
+    fn open(&self, spec: &Spec, part: &str, value: Option<&Sealed>) -> Result<Zeroizing<Vec<u8>>, Status> {
+        let opened = value.map(|value| self.ctx.node.authority.open(value, &webhook::aad(&spec.name, part)));
+        Ok(opened.transpose().map_err(sealed)?.unwrap_or_default())
+    }
+
+    fn new_secret(&self, name: &Name, given: Option<Zeroizing<Vec<u8>>>) -> Result<Sealed, Status> {
+        let (authority, aad) = (&self.ctx.node.authority, webhook::aad(name, "secret"));
+        match given {
+            Some(key) => authority.seal(&aad, &key).map_err(sealed),
+            None => authority.new_key_sealed(&aad).map_err(sealed),
+        }
     }
 
     fn secret(&self, hook: &Webhook) -> Result<String, Status> {
-        let aad = webhook::aad(&hook.spec.name, "secret");
-        let key = self.ctx.node.authority.open(&hook.spec.secret, &aad);
-        Ok(secret_text(&key.map_err(sealed)?).to_string())
+        Ok(secret_text(&self.open(&hook.spec, "secret", Some(&hook.spec.secret))?).to_string())
     }
 }
 

@@ -63,10 +63,10 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let command = new_store::parse(&self.ctx.node.authority, &wire)?;
         let (name, permit) = (command.name.clone(), self.fleet_permit(&call)?);
+        let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let intent = match wire.check_only {
             true => intent(Command::CheckStore(command), key),
             false => {
-                let before = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
                 let lost = shortened::by_window(&before, &command, controllers::now(&before));
                 intent(Command::AddStore(command), key).with_consequences(lost)
             }
@@ -75,7 +75,16 @@ impl BackupService for BackupHandler {
             self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let check = state.store_checks.get(&name).filter(|_| wire.check_only);
         let store = check.map(|check| &check.store).or(state.backup_stores.get(&name));
+        let mut changed_fields = Vec::new();
+        if let Some(old) = before.backup_stores.get(&name).filter(|_| wire.validate_only && !wire.check_only)
+        {
+            changed_fields = new_store::changed_keys(&self.ctx.node.authority, old, wire.keys.as_ref());
+            if changed_fields.is_empty() && new_store::has_same_settings(&before, &state, &name) {
+                call.review.take();
+            }
+        }
         Ok(Response::new(v1::AddStoreResponse {
+            changed_fields,
             store: store.map(|store| convert::backup::store(&state, store, controllers::now(&state))),
             check_id: check.map(|check| check.id.clone()).unwrap_or_default(),
         }))

@@ -1,13 +1,16 @@
 //! Validates a request to add a backup store, and encrypts its keys.
 
 use reeve_convert::{self as convert, BadField};
-use reeve_domain::backup::store::{Add, S3};
+use reeve_domain::State;
+use reeve_domain::backup::store::{Add, S3, Store};
+use reeve_domain::values::Name;
 use reeve_proto::v1;
 use reeve_storage::store::{Location, S3Settings, Service, check_secret};
 use tonic::Status;
 
 use super::access;
 use crate::api::request::parse;
+use crate::api::services::changed_fields;
 use crate::authority::Authority;
 
 const URL_BYTES_MAX: usize = 1_024;
@@ -47,6 +50,32 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
         copy_of: parse::name_or_none("copy_of", &wire.copy_of)?,
         registry_backups: wire.registry_backups,
     })
+}
+
+/// The fields of `keys` that differ from the stored ones.
+pub(super) fn changed_keys(authority: &Authority, stored: &Store, keys: Option<&v1::S3Keys>) -> Vec<String> {
+    // Keys that cannot be decrypted can still be replaced.
+    let old = access::store_message(authority, stored).ok().and_then(|store| store.keys).unwrap_or_default();
+    let new = keys.cloned().unwrap_or_default();
+    changed_fields::of(&[
+        ("keys.access_key", old.access_key.as_bytes(), new.access_key.as_bytes()),
+        ("keys.secret_key", old.secret_key.as_bytes(), new.secret_key.as_bytes()),
+    ])
+}
+
+/// Whether a store is the same in both states, except perhaps for its keys.
+pub(super) fn has_same_settings(before: &State, after: &State, name: &Name) -> bool {
+    let settings = |state: &State| {
+        let store = state.backup_stores.get(name)?;
+        Some((
+            store.s3.as_ref().map(convert::backup::s3_options),
+            store.pitr_days,
+            store.is_read_only,
+            state.store_copies.contains_key(name),
+            state.stores_without_registry.contains(name),
+        ))
+    };
+    settings(before) == settings(after)
 }
 
 fn checked_keys<'a>(

@@ -8,7 +8,7 @@ use reeve_domain::stream::cdc::{self, CdcCommand, Sink, Source, Spec};
 use reeve_proto::{Rpc, v1};
 use tonic::Status;
 
-use super::secrets::Secrets;
+use super::secrets::{Secrets, given_signing_secret, needs_http};
 use super::{is_for_leader, not_found, read, rules, stream_id};
 use crate::api::context::HandlerContext;
 use crate::api::middleware::admission::AdmittedCall;
@@ -31,6 +31,11 @@ pub(crate) async fn create(
     let tables = rules::tables("tables", &wire.tables)?;
     let mask = rules::encode(wire.mask.as_ref(), &tables)?;
     let mut secrets = Secrets::new(&url);
+    match given_signing_secret(&wire.signing_secret, false)? {
+        Some(_) if !url.is_http => return Err(needs_http("signing_secret")),
+        Some(given) => secrets.signing_secret = given,
+        None => {}
+    }
     let credentials = secrets.set_credentials(&wire.credentials.clone().unwrap_or_default(), &url)?;
 
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
@@ -65,7 +70,8 @@ pub(crate) async fn create(
     let intent = Intent::new(Command::Cdc(CdcCommand::Create(Box::new(spec)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
-    let created = state.cdc.definitions.get(&id).filter(|_| !wire.validate_only);
+    let created =
+        state.cdc.definitions.get(&id).filter(|_| !wire.validate_only && wire.signing_secret.is_empty());
     let secrets = created.map(|created| Secrets::open(&ctx.node.authority, &id, &created.spec.secrets));
     Ok(v1::CreateStreamResponse {
         signing_secret: secrets

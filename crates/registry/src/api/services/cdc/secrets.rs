@@ -13,6 +13,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::api::request::sink::{self, SinkUrl};
+use crate::api::services::changed_fields;
 use crate::api::status;
 use crate::authority::Authority;
 
@@ -97,12 +98,37 @@ impl Secrets {
         Ok(present.map(|(kind, _)| kind.to_owned()).collect())
     }
 
+    /// The names of the request's fields whose values differ in `new`.
+    pub(super) fn changed_fields(&self, new: &Secrets) -> Result<Vec<String>, Status> {
+        let (had, has) = (self.credentials()?, new.credentials()?);
+        let fields = [
+            ("sink_url", &self.url, &new.url),
+            ("signing_secret", &self.signing_secret, &new.signing_secret),
+            ("credentials.ca_pem", &had.ca_pem, &has.ca_pem),
+            ("credentials.client_cert_pem", &had.client_cert_pem, &has.client_cert_pem),
+            ("credentials.client_key_pem", &had.client_key_pem, &has.client_key_pem),
+            ("credentials.bearer_token", &had.bearer_token, &has.bearer_token),
+            ("credentials.nats_credentials", &had.nats_credentials, &has.nats_credentials),
+        ];
+        Ok(changed_fields::of(&fields.map(|(name, old, new)| (name, old.as_bytes(), new.as_bytes()))))
+    }
+
     /// Derives a tenant's masking key. Each tenant has its own key, so a consumer cannot recognize the same person in
     /// two tenants by comparing masked values.
     pub(super) fn mask_key(&self, tenant: &TenantId) -> Vec<u8> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.mask_seed);
         hmac::sign(&key, tenant.as_str().as_bytes()).as_ref().to_vec()
     }
+}
+
+/// Validates and normalises a signing secret that the caller chose. `None` if `text` is empty.
+pub(super) fn given_signing_secret(text: &str, is_rotated: bool) -> Result<Option<String>, BadField> {
+    let key = sink::signing_key(text, is_rotated)?;
+    Ok(key.map(|key| reeve_storage::webhook::secret_text(&key).to_string()))
+}
+
+pub(super) fn needs_http(field: &str) -> Status {
+    BadField::new(field, "only an HTTP sink has a signing secret").into()
 }
 
 pub(super) fn new_signing_secret() -> String {

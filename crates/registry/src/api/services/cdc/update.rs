@@ -21,6 +21,7 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::api::request::read_level::ReadConsistency;
 use crate::api::request::sink::SinkUrl;
 use crate::api::request::{parse, sink};
+use crate::api::services::changed_fields;
 use crate::authority::Authority;
 use crate::controllers;
 use crate::policy::{self, Intent};
@@ -33,6 +34,7 @@ struct Request<'a> {
     wire: &'a v1::UpdateStreamRequest,
     url: Option<SinkUrl>,
     region: Option<Name>,
+    signing_secret: Option<String>,
     overlap_ms: u64,
     tables: Vec<String>,
     added: Vec<String>,
@@ -68,10 +70,24 @@ pub(crate) async fn update(
     }
     let order =
         Edit { spec: request.spec(&ctx.node.authority, &state, &known.spec)?, base: known.edits.changed };
+    let (mut changed_fields, mut is_unchanged) = (Vec::new(), false);
+    if wire.validate_only {
+        let (old, new) = (&known.spec, &order.spec);
+        let open = |spec: &Spec| Secrets::open(&ctx.node.authority, &id, &spec.secrets);
+        changed_fields = open(old)?.changed_fields(&open(new)?)?;
+        changed_fields.extend((old.mask != new.mask).then(|| "mask".to_owned()));
+        is_unchanged = changed_fields.is_empty() && old.sink == new.sink && old.tables == new.tables;
+    }
     let intent = Intent::new(Command::Cdc(CdcCommand::Edit(Box::new(order)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let outcome = outcome.await?;
-    request.response(ctx, &outcome.state, &id, outcome.revision)
+    if is_unchanged {
+        call.review.take();
+    }
+    Ok(v1::UpdateStreamResponse {
+        changed_fields,
+        ..request.response(ctx, &outcome.state, &id, outcome.revision)?
+    })
 }
 
 impl<'a> Request<'a> {
@@ -81,6 +97,7 @@ impl<'a> Request<'a> {
             wire,
             url: has_url.then(|| sink::parse(&wire.sink_url)).transpose()?,
             region: parse::name_or_none("region", &wire.region)?,
+            signing_secret: secrets::given_signing_secret(&wire.signing_secret, wire.rotate_secret)?,
             overlap_ms: overlap_ms(wire)?,
             tables: rules::tables("tables", &wire.tables)?,
             added: rules::tables("add_tables", &wire.add_tables)?,
@@ -103,7 +120,8 @@ impl<'a> Request<'a> {
         if wire.clear_mask && wire.mask.is_some() {
             return Err(BadField::new("clear_mask", "cannot be given with masking rules").into());
         }
-        let changes_sink = has_url || request.region.is_some() || wire.rotate_secret;
+        let changes_sink =
+            has_url || request.region.is_some() || wire.rotate_secret || request.signing_secret.is_some();
         let changes_credentials = wire.credentials.is_some() || wire.clear_credentials;
         let changes_rules = ways.contains(&true) || wire.mask.is_some() || wire.clear_mask;
         if !changes_sink && !changes_credentials && !changes_rules {
@@ -129,12 +147,18 @@ impl<'a> Request<'a> {
 
         let now = controllers::now(state);
         let mut former_secret_until = old.former_secret_until.filter(|until| *until > now);
+        let is_new =
+            |given: &String| !changed_fields::is_same(given.as_bytes(), secrets.signing_secret.as_bytes());
+        let given = self.signing_secret.clone().filter(is_new);
         if !url.is_http && self.wire.rotate_secret {
-            return Err(BadField::new("rotate_secret", "only an HTTP sink has a signing secret").into());
+            return Err(secrets::needs_http("rotate_secret"));
+        } else if !url.is_http && self.signing_secret.is_some() {
+            return Err(secrets::needs_http("signing_secret"));
         } else if !url.is_http {
             (secrets.signing_secret, former_secret_until) = (String::new(), None);
-        } else if self.wire.rotate_secret || secrets.signing_secret.is_empty() {
-            secrets.former_secret = mem::replace(&mut secrets.signing_secret, secrets::new_signing_secret());
+        } else if self.wire.rotate_secret || given.is_some() || secrets.signing_secret.is_empty() {
+            let new = given.unwrap_or_else(secrets::new_signing_secret);
+            secrets.former_secret = mem::replace(&mut secrets.signing_secret, new);
             secrets.made_by = Some(self.id.clone());
             let overlaps = self.overlap_ms > 0 && !secrets.former_secret.is_empty();
             former_secret_until = overlaps.then(|| now.plus_millis(self.overlap_ms));
@@ -244,7 +268,7 @@ impl<'a> Request<'a> {
             let own = proposal.filter(|proposal| proposal.number == revision.0);
             let spec = own.map_or(&known.spec, |proposal| &proposal.spec);
             let secrets = Secrets::open(&ctx.node.authority, id, &spec.secrets)?;
-            if secrets.made_by.as_ref() == Some(&self.id) {
+            if secrets.made_by.as_ref() == Some(&self.id) && self.signing_secret.is_none() {
                 signing_secret = secrets.signing_secret;
             }
         }
@@ -252,6 +276,7 @@ impl<'a> Request<'a> {
             stream: Some(read::one(ctx, state, id).ok_or_else(|| not_found(id))?),
             signing_secret,
             edit: revision.0,
+            changed_fields: Vec::new(),
         })
     }
 }
@@ -261,7 +286,9 @@ fn overlap_ms(wire: &v1::UpdateStreamRequest) -> Result<u64, BadField> {
         return Ok(OVERLAP_MS);
     };
     match time::length(overlap).filter(|length| *length <= OVERLAP_MAX) {
-        Some(length) if wire.rotate_secret => Ok(length.as_millis() as u64),
+        Some(length) if wire.rotate_secret || !wire.signing_secret.is_empty() => {
+            Ok(length.as_millis() as u64)
+        }
         Some(_) => Err(BadField::new("overlap", "applies only when the secret is rotated")),
         None => Err(BadField::new("overlap", "must be from 0 to 30 days")),
     }

@@ -1,4 +1,5 @@
-# Copy this folder, and change the images, the names and the sizes before the first start.
+# Copy this folder, and change the images, the names, the store and the sizes before the first start.
+# A new fleet also needs the Secrets reeve-root-key (root.key) and reeve-store (access.key, secret.key, ca.crt).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: reeve
@@ -6,6 +7,7 @@ resources:
   - ../../base
   - namespace.yaml
   - network-policy.yaml
+  - zones.yaml
 images:
   - name: reeve-registry
     newName: registry.example/reeve

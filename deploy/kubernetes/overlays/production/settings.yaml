@@ -11,6 +11,8 @@ spec:
             - { name: REEVE_CLUSTER, value: hospital }
             - { name: REEVE_REGION, value: vn }
             - { name: REEVE_ALLOW, value: 10.0.0.0/8 } # the pod network
+            - { name: REEVE_STORE_URL, value: "s3://backups/reeve" }
+            - { name: REEVE_STORE_OPTIONS, value: "--endpoint https://s3.example" }
             - name: REEVE_MEMBERS
               value: >-
                 reeve-db-0.reeve-db.$(NAMESPACE).svc
@@ -24,12 +26,6 @@ metadata:
 spec:
   template:
     spec:
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: { app.kubernetes.io/name: reeve-registry }
       containers:
         - name: registry
           env:
@@ -45,12 +41,6 @@ metadata:
 spec:
   template:
     spec:
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: { app.kubernetes.io/name: reeve-db }
       containers:
         - name: agent
           env:

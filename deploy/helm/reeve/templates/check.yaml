@@ -1,0 +1,62 @@
+{{- if not .Values.kustomize -}}
+{{- $admin := .Values.admin -}}
+{{- $hooks := "pre-install,pre-upgrade,pre-rollback" -}}
+{{- $annotations := dict "helm.sh/hook" $hooks "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+{{- $own := dict "root" $ "name" "reeve-check" "annotations" $annotations -}}
+{{- $sets := dict
+  "reeve-admin" (merge (dict "replicas" 1 "ownImage" false) $admin.volume)
+  "reeve-registry" (merge (dict "replicas" .Values.registry.nodes "ownImage" false) .Values.registry.volume) -}}
+{{- range $name, $group := include "reeve.groups" . | fromJson -}}
+{{- $_ := set $sets $name (merge (dict "replicas" $group.members "ownImage" (not (empty $group.image))) $group.volume) -}}
+{{- end -}}
+{{ include "reeve.serviceAccount" $own }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: reeve-check
+  labels:
+    {{- include "reeve.labels" . | nindent 4 }}
+  annotations:
+    {{- toYaml $annotations | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [reeve-state]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [list]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [list]
+---
+{{ include "reeve.roleBinding" $own }}
+---
+# Refuses values that would lose something, before Helm changes any object.
+{{ include "reeve.job" (dict "root" $ "name" "reeve-check" "hooks" $hooks "account" "reeve-check" "emptyDirs" "data,tmp") }}
+      containers:
+        - name: check
+          image: {{ include "reeve.image" . | quote }}
+          command: [/usr/local/lib/reeve/kubernetes/check.sh]
+          env:
+            {{- include "reeve.fleetEnv" . | nindent 12 }}
+            - { name: REEVE_SETS, value: {{ toJson $sets | quote }} }
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
+            {{- include "reeve.items" $admin.env | nindent 12 }}
+          {{- include "reeve.jobContainer" . | nindent 10 }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/reeve }
+            - { name: tmp, mountPath: /tmp }
+            {{- include "reeve.keyMounts" . | nindent 12 }}
+            {{- include "reeve.items" $admin.extraVolumeMounts | nindent 12 }}
+      volumes:
+        - name: data
+          emptyDir: {}
+        - name: tmp
+          emptyDir: {}
+        {{- include "reeve.keyVolumes" . | nindent 8 }}
+        {{- include "reeve.items" $admin.extraVolumes | nindent 8 }}
+{{- end }}

@@ -3,6 +3,7 @@
 use reeve_domain::group::external::features::{self, FeatureSupport, Level};
 use reeve_domain::group::external::handover;
 use reeve_domain::group::liveness::AgentLiveness;
+use reeve_domain::group::replication::LEASE_MS;
 use reeve_domain::group::{Endpoint, Group, Member, MemberStatus, Region, policy, silence, updates};
 use reeve_domain::{Stamp, State};
 
@@ -83,6 +84,8 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
     });
     let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     let site = state.offline_sites.get(&group.name);
+    let replication = state.replication.get(&group.name);
+    let durability = replication.and_then(|one| one.durability).map(crate::replication::durability);
     v1::Group {
         name: group.name.to_string(),
         region: group.region.to_string(),
@@ -104,6 +107,8 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         features: features::of_group(state, group).into_iter().map(feature).collect(),
         only_zone: policy::only_zone(state, group).map(ToString::to_string).unwrap_or_default(),
         slow_statement_threshold: state.slow_statement_ms(&group.name).map(|ms| time::millis(ms.into())),
+        chosen_durability: durability.unwrap_or_default() as i32,
+        lease: replication.map(|one| one.lease.wanted_ms).filter(|ms| *ms != LEASE_MS).map(time::millis),
         automatic_restarts_off: maintenance.is_some_and(|maintenance| maintenance.restarts_off),
         maintenance_window: maintenance
             .and_then(|maintenance| maintenance.window)

@@ -18,6 +18,7 @@ use reeve_domain::group::reverted::Requested;
 use reeve_domain::group::{Group, admission};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision, State, TenantId};
+pub(crate) use status::durability;
 pub use status::{LeaderView, external_status, status};
 
 use crate::text::plain;

@@ -28,6 +28,14 @@ pub struct LeaderView {
     pub roles: handover::Roles,
 }
 
+pub(crate) fn durability(durability: Durability) -> v1::Durability {
+    match durability {
+        Durability::Strict => v1::Durability::Strict,
+        Durability::Available => v1::Durability::Available,
+        Durability::Async => v1::Durability::Async,
+    }
+}
+
 /// A group's replication status.
 pub fn status(
     group: &Group,
@@ -35,11 +43,6 @@ pub fn status(
     view: &LeaderView,
     now: Stamp,
 ) -> v1::ReplicationStatus {
-    let durability = match replication.durability_for(&group.primary) {
-        Durability::Strict => v1::Durability::Strict,
-        Durability::Available => v1::Durability::Available,
-        Durability::Async => v1::Durability::Async,
-    };
     let next_primary = match &replication.phase {
         Phase::Steady => None,
         Phase::Switchover { target } => Some(target),
@@ -57,7 +60,7 @@ pub fn status(
     let members = group.members.iter();
     v1::ReplicationStatus {
         phase: phase(&replication.phase) as i32,
-        durability: durability as i32,
+        durability: durability(replication.durability_for(&group.primary)) as i32,
         quorum: Some(quorum(replication)),
         can_fail_over: failover::can_fail_over(group, replication, is_up, now),
         blocker,

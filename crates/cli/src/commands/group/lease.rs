@@ -48,11 +48,12 @@ pub(super) async fn run(args: Lease, session: &Session) -> Result<(), Failure> {
     };
     let mut status = change.send(session).await?;
     if !(options.no_wait || options.trial.dry_run) {
-        let pending = |status: &ReplicationStatus| {
-            (status.lease_in_force_ms > status.lease_ms).then(|| "the primary to apply the change".to_owned())
-        };
         status = wait::for_replication(session, group, status, pending).await?;
     }
     let would = format!("the lease of {group} would be set");
     change.print(session, would, &status).await
+}
+
+pub(crate) fn pending(status: &ReplicationStatus) -> Option<String> {
+    (status.lease_in_force_ms > status.lease_ms).then(|| "the primary to apply the change".to_owned())
 }

@@ -358,7 +358,7 @@ pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRun
     Err(Failure::usage(&stake.stays, why).fix(format!("add --confirm {}", stake.expected)))
 }
 
-fn quorum_pending(status: &ReplicationStatus) -> Option<String> {
+pub(crate) fn quorum_pending(status: &ReplicationStatus) -> Option<String> {
     let quorum = status.quorum.clone().unwrap_or_default();
     let is_wanted = quorum.synchronous == (status.durability() != v1::Durability::Async);
     let is_done = status.quorum_confirmed && (is_wanted || quorum.standbys.is_empty());

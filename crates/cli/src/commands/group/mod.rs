@@ -1,11 +1,11 @@
 //! `reeve group`: shows and manages groups of PostgreSQL instances.
 
-mod config;
+pub(crate) mod config;
 mod cordon;
 mod dismiss_wal;
 pub(crate) mod evacuation;
-mod lease;
-mod manage;
+pub(crate) mod lease;
+pub(crate) mod manage;
 mod offline;
 mod policy;
 mod promote;
@@ -13,7 +13,7 @@ mod restart;
 mod slow_statements;
 pub(crate) mod status;
 pub(crate) mod views;
-mod wait;
+pub(crate) mod wait;
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;

@@ -16,7 +16,7 @@ const NOTICE_AFTER: Duration = Duration::from_secs(5);
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Fetches the group's settings and their current state.
-pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
+pub(crate) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
     let request = v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api()?.groups().get_group_config(session.ask(request)).await?.into_inner();
     Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
@@ -24,7 +24,7 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
 
 /// Polls until `is_busy` is false for every member. In a group with standbys, also prints a line whenever a member
 /// finishes: the member's name, followed by the argument `done`.
-pub(super) async fn until_done(
+pub(crate) async fn until_done(
     session: &Session,
     mut config: GroupConfig,
     is_busy: fn(&Member) -> bool,
@@ -60,7 +60,7 @@ pub(super) async fn until_done(
 
 /// Polls until `pending` returns `None`. Until then, `pending` describes what the command is waiting for, and each new
 /// description is printed.
-pub(super) async fn for_replication(
+pub(crate) async fn for_replication(
     session: &Session,
     group: &str,
     mut status: v1::ReplicationStatus,

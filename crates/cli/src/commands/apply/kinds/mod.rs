@@ -1,6 +1,7 @@
 //! The kinds of object that the files can list.
 
 mod backup_policy;
+mod group;
 mod policy;
 mod region;
 
@@ -11,6 +12,7 @@ pub(super) fn all() -> Vec<Box<dyn Section>> {
     vec![
         section::of::<region::Region>(),
         section::of::<backup_policy::BackupPolicy>(),
+        section::of::<group::Group>(),
         // Policies come last, because a new one may forbid the other changes.
         section::of::<policy::Policy>(),
     ]

@@ -125,7 +125,7 @@ async fn update(
 }
 
 /// Names the group's tenants that the change does not reach, because they have their own value of a setting.
-async fn report_own_values(group: &str, names: &[String], session: &Session) {
+pub(crate) async fn report_own_values(group: &str, names: &[String], session: &Session) {
     if names.iter().all(|name| database_settings::check(name, "").is_err()) {
         return;
     }
@@ -148,7 +148,7 @@ async fn report_own_values(group: &str, names: &[String], session: &Session) {
 
 /// Removes a prefix such as `set[0].name` from an error. The prefix is the setting's position in the request, and is
 /// not needed because the message already names the setting.
-fn without_position(mut failure: Failure) -> Failure {
+pub(crate) fn without_position(mut failure: Failure) -> Failure {
     if let Some(("set" | "unset", rest)) = failure.what.split_once('[')
         && let Some((_, message)) = rest.split_once(": ")
     {
@@ -161,7 +161,7 @@ fn without_position(mut failure: Failure) -> Failure {
 
 /// Fails if any member reports one of the new values as rejected or overridden. A value that only needs a restart is
 /// not a failure.
-fn verdict(config: &GroupConfig) -> Result<(), Failure> {
+pub(crate) fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     let group = &config.group;
     for (member, setting) in config.rows().filter(|(_, setting)| setting.wanted.is_some()) {
         let (name, agent) = (&setting.name, &member.name);

@@ -125,8 +125,8 @@ class Recovery(unittest.TestCase):
         self.answer("ls", {"stores": [known]})
         self.assertNotIn("store add", self.call("add_store"))
         (self.home / "secret.key").write_text("second")
-        for other in [{"url": "s3://other"}, {"read_only": True}, {"copy": {"of": "vn"}}]:
-            self.answer("ls", {"stores": [{**known, **other}]})
+        for field, value in [("url", "s3://other"), ("read_only", True), ("copy", {"of": "vn"})]:
+            self.answer("ls", {"stores": [{**known, field: value}]})
             self.assertNotIn("store add", self.call("add_store"))
         self.answer("ls", {"stores": [known]})
         self.answer("add", code=1)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that a release's tag agrees with the versions of the programs and the client packages, and the changelog."""
+"""Checks that a release's tag agrees with the versions of the programs, client packages and chart, and the changelog."""
 
 import argparse
 import json
@@ -18,6 +18,11 @@ MANIFESTS = {
     "clients/node/package.json": ("version",),
     "clients/python/pyproject.toml": ("project", "version"),
 }
+# YAML files, and the keys whose every value must be the version.
+DEPLOYMENTS = {
+    "deploy/helm/reeve/Chart.yaml": ("version", "appVersion"),
+    "deploy/kubernetes/overlays/production/kustomization.yaml": ("newTag",),
+}
 
 
 def problems(root: Path, tag: str) -> Iterator[str]:
@@ -32,6 +37,11 @@ def problems(root: Path, tag: str) -> Iterator[str]:
         for key in keys:
             value = value[key]
         if value != version:
+            yield f"{name} has version {value}, but the tag is {tag}"
+    for name, keys in DEPLOYMENTS.items():
+        text = (root / name).read_text(encoding="utf-8")
+        values = {value for key in keys for value in re.findall(rf"^ *{key}: (.*)", text, re.MULTILINE) or ["none"]}
+        for value in sorted(values - {version}):
             yield f"{name} has version {value}, but the tag is {tag}"
     heading = f"## {version.removesuffix('.0')}"
     if heading not in (root / "CHANGELOG.md").read_text(encoding="utf-8").splitlines():

@@ -12,6 +12,8 @@ FILES = {
     "package.json": '{"version": "VERSION"}',
     "clients/node/package.json": '{"version": "VERSION"}',
     "clients/python/pyproject.toml": '[project]\nversion = "VERSION"\n',
+    "deploy/helm/reeve/Chart.yaml": "apiVersion: v2\nversion: VERSION\nappVersion: VERSION\n",
+    "deploy/kubernetes/overlays/production/kustomization.yaml": "images:\n  - name: reeve\n    newTag: VERSION\n",
     "CHANGELOG.md": "# Changelog\n## 1.3 (unreleased)\n## 1.2.10\n## 1.2\n## 1.0\n",
 }
 
@@ -57,7 +59,7 @@ class CheckRelease(unittest.TestCase):
                 self.assertEqual(status, 1)
                 self.assertIn(f"CHANGELOG.md has no heading '{heading}'", errors)
 
-    def test_the_client_packages_have_the_version_of_the_programs(self) -> None:
+    def test_the_client_packages_and_the_chart_have_the_version_of_the_programs(self) -> None:
         version = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))["workspace"]["package"]["version"]
         errors = run(f"v{version}", ROOT).stderr.splitlines()
         self.assertEqual([error for error in errors if "CHANGELOG.md has no heading" not in error], [])

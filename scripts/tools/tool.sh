@@ -9,6 +9,7 @@
 #   scripts/tools/tool.sh node                                        the same, for Node 26 or later; Debian 12 has 18
 #   scripts/tools/tool.sh python3.13                                  the same, for Django 6; Debian 12 has Python 3.11
 #   scripts/tools/tool.sh node-20|node-22|node-24                     older versions that @reeve/client supports, from conda-forge
+#   scripts/tools/tool.sh helm-3                                      the older Helm that the chart supports, from conda-forge
 #   scripts/tools/tool.sh azurite-blob                                Microsoft's emulator of Azure Blob Storage, from npm
 #   scripts/tools/tool.sh aiosmtpd                                    a Python that has this SMTP server, from PyPI
 #   scripts/tools/tool.sh prometheus-alertmanager                     unpacked from Debian's package
@@ -60,7 +61,7 @@ from_conda() {
             unavailable "micromamba could not install it"
         touch "$prefix/.installed"
     fi
-    echo "$prefix/bin/${tool%-[0-9][0-9]}"
+    echo "$prefix/bin/${tool%-[0-9]*}"
 }
 
 # Installs the npm package $1, and prints the path of a script that runs the tool with a recent Node.
@@ -131,6 +132,7 @@ actionlint) from_conda actionlint=1.7.12 ;;
 docker-compose) from_conda docker-compose=5.5.1 ;;
 kustomize) from_conda kustomize=5.8.1 ;;
 helm) from_conda kubernetes-helm=4.2.0 ;;
+helm-3) from_conda kubernetes-helm=3.19.0 ;;
 kubectl) from_conda kubernetes-client=1.34.3 ;;
 kube-apiserver | kube-controller-manager | kube-scheduler | kube-proxy | kubelet) from_conda kubernetes-server=1.34.3 ;;
 etcd) from_conda etcd=3.4.16 ;;

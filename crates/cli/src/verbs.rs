@@ -64,6 +64,8 @@ pub const VERBS: &[Verb] = &[
         Kind::QuotaReached,
         Kind::StoredSecret,
         Kind::CurrentUser,
+        Kind::OtherSettings,
+        Kind::Unencrypted,
         Kind::PlainText,
     ]),
     verb("export", Reads, BASIC),

@@ -83,8 +83,8 @@ pub use schema::{
     template_from_wire,
 };
 pub use tenant::{
-    DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, database_settings_from_wire,
-    reclaimed_from_wire, status_from_wire, tenant, wanted_from_wire,
+    CONNECTIONS_DEFAULT, DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire,
+    database_settings_from_wire, reclaimed_from_wire, status_from_wire, tenant, wanted_from_wire,
 };
 
 use reeve_domain::Revision;

@@ -157,7 +157,7 @@ pub struct NewTenantSpec {
 }
 
 /// A new tenant's connection limit, if the request does not set a limit.
-pub(super) const CONNECTIONS_DEFAULT: u32 = 50;
+pub const CONNECTIONS_DEFAULT: u32 = 50;
 /// The maximum number of allowed regions for a tenant.
 const REGIONS_MAX: usize = 64;
 /// The maximum length of a display name.

@@ -61,7 +61,7 @@ kinds! {
     UnusableStore: "unusable_store", "allow-unusable-store", "A node or an external agent cannot write backups or audit records to a store";
     Offline: "offline", "offline", "A tenant cannot write while it is moved";
     OldLoginInUse: "old_login_in_use", "force", "An adopted database refuses an old login that may still be in use";
-    OtherSettings: "other_settings", "allow-other-settings", "A tenant loses its locale, its time zone or another setting, because the target cannot take it";
+    OtherSettings: "other_settings", "allow-other-settings", "A tenant loses its locale, its time zone or another setting";
     QuotaReached: "quota_reached", "force", "A tenant gets a quota that its database has already reached";
     QuorumAtRisk: "quorum_at_risk", "force", "The registry may lose its quorum, and stop accepting writes";
     Lockout: "lockout", "force", "Identities with outdated certificates or roots lose access";

@@ -1,6 +1,7 @@
 //! The types of field that several kinds have.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +25,15 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub(super) fn normalize_name(field: &str, name: &mut str) -> Result<(), String> {
     name.make_ascii_lowercase();
     Name::parse(name).map(drop).map_err(|why| format!("{field}: {name:?} {why}"))
+}
+
+/// Validates PostgreSQL settings of a database, puts their names in lower case, and drops those without a value.
+pub(super) fn normalize_database_settings(
+    field: &str,
+    settings: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, String> {
+    let wire = settings.clone().into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    reeve_convert::database_settings_from_wire(field, Some(&wire)).map_err(|bad| bad.to_string())
 }
 
 /// A reference to a secret. It always serializes as `{stored: true}`, so that no plan or export can show the secret.

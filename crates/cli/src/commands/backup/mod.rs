@@ -197,13 +197,18 @@ pub(crate) fn find(listed: v1::ListBackupsResponse, id: &str) -> Result<v1::Back
     })
 }
 
-async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
+pub(crate) async fn list_summaries(session: &Session) -> Result<v1::ListSummariesResponse, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListSummariesRequest { page_size: 1000, page_token, ..Default::default() };
         api.backups().list_summaries(session.ask(request)).await
     })
     .await?;
+    Ok(listed)
+}
+
+async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
+    let listed = list_summaries(session).await?;
     let mut tenants: Vec<_> = listed.summaries.into_iter().map(views::Summary::from).collect();
     tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
     Ok(views::Summaries { tenants, freshness: Freshness::of(listed.freshness) })

@@ -29,9 +29,18 @@ pub(super) struct WaitArgs {
     pub no_wait: bool,
 }
 
+/// Waits for the rollout as for an operation, and fails unless it succeeds.
+pub(crate) async fn finish(session: &Session, rollout: v1::Rollout) -> Result<(), Failure> {
+    verdict(&until_stopped(session, rollout, session.wait_timeout()).await?)
+}
+
 /// Waits until the rollout has ended or is paused, and then until its running migrations have finished. Returns the
 /// rollout.
-pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
+pub(super) async fn until_stopped(
+    session: &Session,
+    rollout: v1::Rollout,
+    timeout: Duration,
+) -> Result<v1::Rollout, Failure> {
     let id = rollout.id.clone();
     let left = |exit, why: &str| {
         let failure = Failure::new(exit, format!("stopped waiting for {id}"), why);
@@ -39,8 +48,7 @@ pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Re
     };
     tokio::select! {
         stopped = follow(session, rollout) => stopped,
-        // A rollout may take days, so there is no default timeout.
-        () = tokio::time::sleep(session.flags().timeout.unwrap_or(Duration::MAX)) => {
+        () = tokio::time::sleep(timeout) => {
             left(Exit::TimedOut, "the wait timed out; the rollout continues")
         }
         _ = tokio::signal::ctrl_c() => left(Exit::Interrupted, "you interrupted the command; the rollout continues"),

@@ -6,6 +6,8 @@ mod follow;
 mod start;
 mod views;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 use reeve_client::v1::manage_rollout_request::Action;
@@ -17,6 +19,7 @@ use crate::commands::schema;
 use crate::failure::Failure;
 use crate::output::Freshness;
 use crate::session::Session;
+pub(crate) use follow::finish;
 pub(crate) use views::Rollout as View;
 use views::Rollouts;
 
@@ -199,12 +202,14 @@ async fn answer(
         }
         return trial.print(session, would, View::from(rollout));
     }
-    let stopped = follow::until_stopped(session, rollout).await?;
+    // A rollout may take days, so there is no default timeout.
+    let timeout = session.flags().timeout.unwrap_or(Duration::MAX);
+    let stopped = follow::until_stopped(session, rollout, timeout).await?;
     session.print(&View::stopped(session, stopped.clone()).await)?;
     follow::verdict(&stopped)
 }
 
-async fn get(session: &Session, rollout: &str) -> Result<v1::Rollout, Failure> {
+pub(crate) async fn get(session: &Session, rollout: &str) -> Result<v1::Rollout, Failure> {
     let request = v1::GetRolloutRequest { rollout: rollout.to_owned(), ..Default::default() };
     let response = session.api()?.migrations().get_rollout(session.ask(request)).await?;
     Ok(response.into_inner().rollout.unwrap_or_default())

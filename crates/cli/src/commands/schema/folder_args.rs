@@ -8,6 +8,7 @@ use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_schema::roles::RoleMap;
 use reeve_schema::{Folder, Layout, Options};
 
+use super::declared::Declared;
 use super::history::HistoryArgs;
 use super::option_args::OptionArgs;
 use super::push::{self, layout_parser};
@@ -51,6 +52,19 @@ pub(super) struct FolderArgs {
 }
 
 impl FolderArgs {
+    pub(super) fn declared(from: &Declared) -> FolderArgs {
+        FolderArgs {
+            seed: from.seed.clone(),
+            remove_seeds: from.seed.is_none(),
+            layout: from.layout,
+            replace: false,
+            history: HistoryArgs::default(),
+            large_objects: from.large_objects,
+            tool: ToolArgs::declared(from),
+            options: OptionArgs::declared(from),
+        }
+    }
+
     /// Reads the folder, and prints its warnings. `channel` has only default values if it has never been pushed.
     pub(super) fn read(
         &self,

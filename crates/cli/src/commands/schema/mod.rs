@@ -2,6 +2,7 @@
 
 mod branch;
 mod current_user;
+pub(crate) mod declared;
 pub(crate) mod downgrade;
 mod drift;
 mod folder_args;
@@ -33,7 +34,7 @@ use crate::output::Freshness;
 use crate::session::Session;
 pub(crate) use branch::BranchArgs;
 pub(crate) use push::{layout_parser, read};
-pub(crate) use status::of_tenant;
+pub(crate) use status::{of_tenant, status_of_channel};
 pub(crate) use upload::{PushOptions, push_folder, upload_file};
 pub(crate) use versions::{Versions, label, version_number};
 use views::{Channels, Deleted, Summary};

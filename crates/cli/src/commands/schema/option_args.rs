@@ -7,9 +7,10 @@ use reeve_client::v1;
 use reeve_convert::typed::label;
 use reeve_domain::schema::options::{GRANTS, ROLES};
 
+use super::declared::Declared;
 use super::tool_args::sql_name;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct OptionArgs {
     /// Map a role name in the files to one of the tenant's roles
     ///
@@ -56,6 +57,9 @@ pub(super) struct OptionArgs {
     /// Later pushes keep the setting. To remove it, pass NAME= without a value.
     #[arg(long, value_parser = label, value_name = "NAME=VALUE")]
     database_setting: Vec<(String, String)>,
+    /// Takes the place of the channel's options.
+    #[arg(skip)]
+    declared: Option<Box<v1::ChannelOptions>>,
 }
 
 fn role(text: &str) -> Result<(String, String), String> {
@@ -68,9 +72,14 @@ fn role(text: &str) -> Result<(String, String), String> {
 }
 
 impl OptionArgs {
+    pub(super) fn declared(from: &Declared) -> OptionArgs {
+        let declared = Some(Box::new(from.options.clone()));
+        OptionArgs { bootstrap: from.bootstrap.clone(), declared, ..OptionArgs::default() }
+    }
+
     /// The channel's options after the push. A new bootstrap script is not included; `upload::plan` adds it.
     pub(super) fn merged(&self, channel: &v1::SchemaChannel) -> v1::ChannelOptions {
-        let mut options = channel.options.clone().unwrap_or_default();
+        let mut options = self.declared.as_deref().or(channel.options.as_ref()).cloned().unwrap_or_default();
         options.roles.extend(self.role.iter().cloned());
         options.grants = self.grants.clone().unwrap_or(options.grants);
         match self.tables_without_policies.as_deref() {

@@ -65,7 +65,12 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         let added = &planned.plan.added_versions;
         args.folder.review(session, &before, &folder, added, args.trial.dry_run).map_err(not_pushed)?;
     }
-    let check = check(&args, session, &folder, &mut planned).await;
+    let check = match (args.no_trial, args.trial.dry_run) {
+        _ if !planned.plan.changed => Ok(Check::not_needed()),
+        (true, false) => Ok(Check::skipped()),
+        (true, true) => check_syntax(&folder, &planned, "you passed --no-trial"),
+        (false, _) => check(session, &folder, &mut planned).await,
+    };
     let check = check.map_err(|failure| {
         let failure = Failure { what: format!("{channel} was not pushed: {}", failure.what), ..failure };
         let has_remedy =
@@ -104,19 +109,12 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
 
 /// Does a trial run of the files on a scratch database. If a trial run is not possible, checks the syntax of the new
 /// files.
-async fn check(
-    args: &Push,
+pub(super) async fn check(
     session: &Session,
     folder: &Folder,
     planned: &mut Planned<'_>,
 ) -> Result<Check, Failure> {
-    let started = match (args.no_trial, args.trial.dry_run) {
-        _ if !planned.plan.changed => return Ok(Check::not_needed()),
-        (true, false) => return Ok(Check::skipped()),
-        (true, true) => Err("you passed --no-trial".to_owned()),
-        (false, _) => trial::started(planned.start_trial(false).await)?,
-    };
-    match started {
+    match trial::started(planned.start_trial(false).await)? {
         Ok(id) => {
             trial::verdict_on_push(session, &id).await?;
             if planned.stores_squashed() {
@@ -124,12 +122,14 @@ async fn check(
             }
             Ok(Check::trial())
         }
-        Err(why) => {
-            let squashed = folder.squashed.iter().flat_map(|(_, parsed)| parsed);
-            let new = squashed.chain(&folder.versions).filter(|one| planned.stores(&one.name));
-            Check::syntax(new.chain(&folder.repeatables).chain(&folder.seeds).chain(&folder.bootstrap), &why)
-        }
+        Err(why) => check_syntax(folder, planned, &why),
     }
+}
+
+fn check_syntax(folder: &Folder, planned: &Planned<'_>, why: &str) -> Result<Check, Failure> {
+    let squashed = folder.squashed.iter().flat_map(|(_, parsed)| parsed);
+    let new = squashed.chain(&folder.versions).filter(|one| planned.stores(&one.name));
+    Check::syntax(new.chain(&folder.repeatables).chain(&folder.seeds).chain(&folder.bootstrap), why)
 }
 
 /// Reads and checks a migration folder. Any problem is a usage error.

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use clap::Args;
 use reeve_client::v1::tenant::State;
 use reeve_client::v1::{self, ErrorReason};
-use reeve_proto::paging;
 
 use super::branch::BranchArgs;
 use super::rehearsal_report::{Report, TenantResult};
@@ -113,12 +112,7 @@ async fn select(args: &Rehearse, session: &Session) -> Result<(Vec<v1::Tenant>, 
 
 /// The size of each tenant's database at its latest backup, by the tenant's id.
 async fn backup_sizes(session: &Session) -> Result<HashMap<String, u64>, Failure> {
-    let api = session.api()?;
-    let listed = paging::all(|page_token| async move {
-        let request = v1::ListSummariesRequest { page_size: 1000, page_token, ..Default::default() };
-        api.backups().list_summaries(session.ask(request)).await
-    })
-    .await?;
+    let listed = crate::commands::backup::list_summaries(session).await?;
     let size = |summary: v1::BackupSummary| Some((summary.tenant_id, summary.latest?.database_bytes));
     Ok(listed.summaries.into_iter().filter_map(size).collect())
 }

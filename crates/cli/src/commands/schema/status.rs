@@ -91,6 +91,15 @@ pub(super) async fn list(
     Ok(status)
 }
 
+/// Fetches a channel's status with all of its tenants.
+pub(crate) async fn status_of_channel(
+    session: &Session,
+    channel: &str,
+) -> Result<v1::GetSchemaStatusResponse, Failure> {
+    let request = v1::GetSchemaStatusRequest { channel: channel.to_owned(), ..Default::default() };
+    list(session, request, Listed::All).await
+}
+
 /// Fetches one tenant's schema status.
 pub(crate) async fn of_tenant(
     session: &Session,

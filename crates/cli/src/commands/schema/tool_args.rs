@@ -7,12 +7,13 @@ use reeve_client::v1;
 use reeve_domain::consequence::{Consequence, Kind, some_names};
 use reeve_schema::{Layout, Options, Setup};
 
+use super::declared::Declared;
 use crate::failure::Failure;
 
 /// A placeholder whose name ends in one of these is taken for a secret.
 const SECRET_ENDINGS: [&str; 7] = ["password", "passwd", "pwd", "secret", "token", "apikey", "privatekey"];
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct ToolArgs {
     /// The search_path for migrations and applications
     ///
@@ -67,6 +68,15 @@ fn placeholder(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl ToolArgs {
+    pub(super) fn declared(from: &Declared) -> ToolArgs {
+        ToolArgs {
+            search_path: from.search_path.iter().map(|name| format!("\"{name}\"")).collect(),
+            history_table: Some(from.history_table.clone()).filter(|table| !table.is_empty()),
+            placeholder: from.placeholders.clone().into_iter().collect(),
+            ..ToolArgs::default()
+        }
+    }
+
     fn search_path(&self) -> Vec<String> {
         self.search_path.iter().map(|name| sql_name(name)).collect()
     }

@@ -140,6 +140,11 @@ impl Check {
         }
     }
 
+    /// What was checked in place of a trial.
+    pub(super) fn gap(self) -> Option<String> {
+        (self.check != "trial").then_some(self.check_detail)
+    }
+
     pub(super) fn skipped() -> Check {
         Check { check: "none", check_detail: "not checked, because of --no-trial".to_owned() }
     }

@@ -1,9 +1,11 @@
 //! The kinds of object that the files can list.
 
 mod backup_policy;
+mod channel;
 mod group;
 mod policy;
 mod region;
+mod tenant;
 
 use super::section::{self, Section};
 
@@ -13,6 +15,8 @@ pub(super) fn all() -> Vec<Box<dyn Section>> {
         section::of::<region::Region>(),
         section::of::<backup_policy::BackupPolicy>(),
         section::of::<group::Group>(),
+        section::of::<channel::Channel>(),
+        section::of::<tenant::Tenant>(),
         // Policies come last, because a new one may forbid the other changes.
         section::of::<policy::Policy>(),
     ]

@@ -114,14 +114,24 @@ async fn one(session: &Session, step: &Step) -> Result<(), Failure> {
 
 /// Reads the tenant again and then edits it, so that changes made since the plan was built are not overwritten.
 async fn update(session: &Session, tenant: &str, edit: impl Fn(&v1::Tenant) -> Edit) -> Result<(), Failure> {
+    let send = async |current: v1::Tenant| {
+        let edit = edit(&current);
+        if edit.changes().is_empty() { Ok(()) } else { edit.send(session, false).await }
+    };
+    with_current(session, tenant, send).await
+}
+
+/// Reads a tenant and passes it to `change`. Starts again if the registry finds the tenant's etag outdated.
+pub(crate) async fn with_current(
+    session: &Session,
+    tenant: &str,
+    change: impl AsyncFn(v1::Tenant) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut tries = 0;
     loop {
         tries += 1;
-        let edit = edit(&tenant::get(session, tenant).await?.0);
-        if edit.changes().is_empty() {
-            return Ok(());
-        }
-        match edit.send(session, false).await {
+        let (current, _) = tenant::get(session, tenant).await?;
+        match change(current).await {
             Err(failure) if failure.reason == Some(ErrorReason::EtagMismatch) && tries < UPDATE_TRIES => {}
             other => return other,
         }
@@ -129,7 +139,12 @@ async fn update(session: &Session, tenant: &str, edit: impl Fn(&v1::Tenant) -> E
 }
 
 /// Waits until an operation has ended, and fails unless it succeeded.
-async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
+pub(crate) async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
+    wait::verdict(&ended(session, id).await?, ExpectedOutcome::Done)
+}
+
+/// Waits until an operation has ended, in whichever way.
+pub(crate) async fn ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let ended = async {
         loop {
             let request = v1::WaitOperationRequest { operation: id.to_owned(), timeout: Some(POLL) };
@@ -138,7 +153,7 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
             let response = session.api()?.operations().wait_operation(request).await?;
             let operation = response.into_inner().operation.unwrap_or_default();
             if wait::has_ended(&operation) {
-                return wait::verdict(&operation, ExpectedOutcome::Done);
+                return Ok::<_, Failure>(operation);
             }
         }
     };

@@ -5,6 +5,7 @@
 //! ```
 //! Each run compares the file with the registry, so a second run does only the remaining work.
 
+pub(crate) mod claims;
 mod column;
 mod entry;
 mod execute;
@@ -24,8 +25,8 @@ use crate::args::scheduling::PriorityArgs;
 use crate::failure::Failure;
 use crate::output::format::OutputFormat;
 use crate::session::Session;
-pub(crate) use execute::AGAIN;
-pub(crate) use plan::{AT_ONCE, is_about_row};
+pub(crate) use execute::{AGAIN, ended, finish, with_current};
+pub(crate) use plan::{AT_ONCE, is_about_row, shortage};
 use report::Report;
 
 type Problems = crate::problems::Problems<column::Position>;

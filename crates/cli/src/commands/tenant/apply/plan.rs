@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::Class, tenant::State};
 use reeve_convert as convert;
-use reeve_domain::consequence::{Consequence, Kind, some_names};
+use reeve_domain::consequence::Consequence;
 use reeve_domain::values::Claim;
 
 use super::Apply;
 use super::Problems;
+use super::claims::{self, Holders};
 use super::column::Position;
 use super::entry::Entry;
 use crate::args::claim;
+use crate::commands::group::views::Group;
 use crate::commands::tenant::set::edit::{Edit, claims_of};
 use crate::commands::{group, region, schema, tenant};
 use crate::failure::{Exit, Failure};
@@ -84,20 +86,16 @@ fn moving_claims(
     tenants: &[v1::Tenant],
     problems: &mut Problems,
 ) -> BTreeSet<Claim> {
-    let held = tenants.iter().flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, &one.slug)));
-    let holders: BTreeMap<Claim, &String> = held.collect();
+    let held =
+        tenants.iter().flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, one.slug.as_str())));
+    let holders: Holders<'_> = held.collect();
+    let gives_up = |holder: &str, claim: &Claim| {
+        entries.iter().any(|(_, other)| other.slug == holder && other.drops(claim))
+    };
     let mut moving = BTreeSet::new();
     for (position, entry) in entries {
-        for claim in &entry.claims {
-            let Some(holder) = holders.get(claim).filter(|holder| ***holder != entry.slug) else {
-                continue;
-            };
-            let gives_up = |(_, other): &(Position, Entry)| other.slug == **holder && other.drops(claim);
-            if !entries.iter().any(gives_up) {
-                problems.add(*position, format!("{claim} belongs to tenant {holder}; remove it there first"));
-            }
-            moving.insert(claim.clone());
-        }
+        let refuse = |why: String| problems.add(*position, why);
+        moving.extend(claims::taken_over(&entry.slug, &entry.claims, &holders, gives_up, refuse));
     }
     moving
 }
@@ -148,17 +146,10 @@ async fn step(
     Ok(Step { position, entry, action, details, hands_over, removes })
 }
 
-/// The consequence of removing claims. The registry cannot find it, because it sees the same request as for `tenant set
-/// --remove-domain`, where the user names the claim.
 pub(super) fn consequence(steps: &[Step]) -> Option<Consequence> {
-    let removed: Vec<String> = steps
-        .iter()
-        .flat_map(|step| step.removes.iter().map(move |claim| format!("{claim} of {}", step.entry.slug)))
-        .collect();
-    (!removed.is_empty()).then(|| {
-        Kind::ClaimsRemoved
-            .because(format!("claims that the file lacks are removed: {}", some_names(removed)))
-    })
+    claims::removal(
+        steps.iter().flat_map(|step| step.removes.iter().map(move |claim| (claim, step.entry.slug.as_str()))),
+    )
 }
 
 impl Step {
@@ -295,30 +286,32 @@ async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Proble
         return Ok(());
     }
     let groups = group::all(session, "").await?.groups;
-    let mut wanted: BTreeMap<(&str, bool), u32> = BTreeMap::new();
+    let mut wanted: BTreeMap<(&str, Class), usize> = BTreeMap::new();
     for step in steps {
         let Action::Create(request) = &step.action else {
             continue;
         };
         let region = request.region_policy.as_ref().map_or("", |policy| &policy.home);
-        let is_dedicated = request.class() == Class::Dedicated;
-        let open = groups.iter().filter(|group| group.region == region && !group.fenced);
-        let free = open.map(|group| match is_dedicated {
-            true => u32::from(group.databases == 0),
-            false => group.capacity.saturating_sub(group.databases),
-        });
-        let free = free.fold(0, u32::saturating_add);
-        let count = wanted.entry((region, is_dedicated)).or_default();
+        let count = wanted.entry((region, request.class())).or_default();
         *count += 1;
-        if *count > free {
-            let class = class_name(request.class());
-            let why = format!(
-                "region {region} has capacity for only {free} more {class} tenants; add an agent there"
-            );
+        if let Some(why) = shortage(&groups, region, request.class(), *count) {
             problems.add(step.position, why);
         }
     }
     Ok(())
+}
+
+/// Why a region cannot take `count` more tenants of a class.
+pub(crate) fn shortage(groups: &[Group], region: &str, class: Class, count: usize) -> Option<String> {
+    let open = groups.iter().filter(|group| group.region == region && !group.fenced);
+    let free = open.map(|group| match class {
+        Class::Dedicated => u32::from(group.databases == 0),
+        _ => group.capacity.saturating_sub(group.databases),
+    });
+    let (free, class) = (free.fold(0, u32::saturating_add), class_name(class));
+    (count > free as usize).then(|| {
+        format!("region {region} has capacity for only {free} more {class} tenants; add an agent there")
+    })
 }
 
 /// Whether a failure concerns only one row, as opposed to a registry error or a missing permission.

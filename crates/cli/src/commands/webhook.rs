@@ -192,10 +192,14 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     session.print(&NewWebhook { secret: updated.secret_key, details })
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
+pub(crate) async fn all(session: &Session) -> Result<v1::ListWebhooksResponse, Failure> {
     // One page is enough, because the page size exceeds the maximum number of webhooks.
     let request = session.ask(v1::ListWebhooksRequest { page_size: 1000, page_token: String::new() });
-    let page = session.api()?.webhooks().list_webhooks(request).await?.into_inner();
+    Ok(session.api()?.webhooks().list_webhooks(request).await?.into_inner())
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let page = all(session).await?;
     session.print(&Webhooks {
         webhooks: page.webhooks.into_iter().map(Webhook::from).collect(),
         freshness: Freshness::of(page.freshness),

@@ -1,6 +1,6 @@
 //! The steps that make the fleet match the files. Planning does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use reeve_domain::backup::Policy;
@@ -31,6 +31,8 @@ pub(super) struct Plan {
     stage: usize,
     /// By the key of each kind that was read: its objects' names, and whether each exists already.
     exists: BTreeMap<&'static str, BTreeMap<String, bool>>,
+    /// The keys of the sections that a file has.
+    sections: BTreeSet<&'static str>,
 }
 
 /// A listed object, and the fleet's object of the same name.
@@ -164,6 +166,17 @@ impl Plan {
         }
     }
 
+    /// The names of the objects of an earlier section that the fleet has now.
+    pub fn existing(&self, section: &str) -> Vec<&str> {
+        let names = self.exists.get(section).into_iter().flatten();
+        names.filter(|(_, exists)| **exists).map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Whether a file has this earlier section.
+    pub fn has_section(&self, section: &str) -> bool {
+        self.sections.contains(section)
+    }
+
     /// Begins the first stage of a kind.
     pub fn begin<K: Kind>(&mut self, pairs: &[Pair<'_, K>], fleet: &[K]) {
         let listed = pairs.iter().map(|pair| (pair.wanted.name(), pair.current.is_some()));
@@ -173,6 +186,7 @@ impl Plan {
     }
 
     pub fn add_unlisted<K: Kind>(&mut self, unlisted: BTreeMap<String, &K>, has_section: bool) {
+        self.sections.extend(has_section.then_some(K::KEY));
         let mut names = Vec::new();
         for (name, object) in unlisted {
             match object.removal().filter(|_| has_section) {

@@ -76,18 +76,36 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         return dry_run::print_result(session, would, Stream::from(stream));
     }
 
-    let id = stream.id.clone();
-    let waited = tokio::select! {
-        checked = until_checked(session, &mut stream) => checked,
-        () = tokio::time::sleep(session.wait_timeout()) => Err(not_checked(Exit::TimedOut, &id)),
-        _ = tokio::signal::ctrl_c() => Err(not_checked(Exit::Interrupted, &id)),
-    };
+    let waited = wait(session, &mut stream).await;
     if stream.state() == StreamState::Refused {
         return Err(refused(session, stream).await);
     }
     // Print the result even if the wait failed: the stream exists, and its secret is never shown again.
     session.print(&WithSecret { stream: Stream::from(stream), signing_secret: response.signing_secret })?;
-    let members = waited?;
+    warn_of_restarts(session, &waited?);
+    Ok(())
+}
+
+/// Waits until agents have accepted a new stream's tables. Fails, and leaves no stream, if they are refused.
+pub(crate) async fn until_accepted(session: &Session, mut stream: v1::Stream) -> Result<(), Failure> {
+    let waited = wait(session, &mut stream).await;
+    if stream.state() == StreamState::Refused {
+        return Err(refused(session, stream).await);
+    }
+    warn_of_restarts(session, &waited?);
+    Ok(())
+}
+
+async fn wait(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
+    let id = stream.id.clone();
+    tokio::select! {
+        checked = until_checked(session, stream) => checked,
+        () = tokio::time::sleep(session.wait_timeout()) => Err(not_checked(Exit::TimedOut, &id)),
+        _ = tokio::signal::ctrl_c() => Err(not_checked(Exit::Interrupted, &id)),
+    }
+}
+
+fn warn_of_restarts(session: &Session, members: &[v1::Stream]) {
     let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
     for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
         session.print_warning(&format!(
@@ -96,7 +114,6 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
              reeve group restart {group}"
         ));
     }
-    Ok(())
 }
 
 /// Reloads `stream` until it is refused, or until the tables of all its tenants have been checked. Returns the stream

@@ -1,8 +1,8 @@
 //! `reeve cdc`: change streams, which send tenants' changed rows to other systems.
 
-mod create;
+pub(crate) mod create;
 pub mod effects;
-mod set;
+pub(crate) mod set;
 mod view;
 
 use std::time::Duration;
@@ -166,13 +166,13 @@ async fn find(session: &Session, text: &str) -> Result<String, Failure> {
     }
 }
 
-async fn get(session: &Session, id: &str) -> Result<v1::Stream, Failure> {
+pub(crate) async fn get(session: &Session, id: &str) -> Result<v1::Stream, Failure> {
     let request = session.ask(v1::GetStreamRequest { stream: id.to_owned() });
     let response = session.api()?.cdc().get_stream(request).await?;
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
-async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::Stream>, Failure> {
+pub(crate) async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::Stream>, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListStreamsRequest {
@@ -204,7 +204,12 @@ pub async fn until_first_snapshots_end(session: &Session, tenant: &str) {
     }
 }
 
-async fn remove(session: &Session, id: &str, request_id: String, validate_only: bool) -> Result<(), Failure> {
+pub(crate) async fn remove(
+    session: &Session,
+    id: &str,
+    request_id: String,
+    validate_only: bool,
+) -> Result<(), Failure> {
     let request = session.ask(v1::DeleteStreamRequest { request_id, stream: id.to_owned(), validate_only });
     session.api()?.cdc().delete_stream(request).await?;
     Ok(())

@@ -109,14 +109,9 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         session.print_warning("warning: this replaces an earlier edit that was not checked yet");
     }
 
-    let waited = tokio::select! {
-        checked = until_checked(session, &mut stream, edit) => checked,
-        () = tokio::time::sleep(session.wait_timeout()) => Err(not_checked(Exit::TimedOut, &id)),
-        _ = tokio::signal::ctrl_c() => Err(not_checked(Exit::Interrupted, &id)),
-    };
-    if waited.is_ok() && (stream.refused_edit == edit || (needs_check && stream.edit < edit)) {
-        let what = format!("stream {id} was not edited, and goes on as before");
-        return Err(Failure::new(Exit::Conflict, what, stream.edit_error));
+    let waited = wait(session, &mut stream, edit).await;
+    if waited.is_ok() {
+        check_in_force(&stream, edit, needs_check)?;
     }
     // Print the result even if the wait failed. The edit may still take effect, and a new signing secret cannot be
     // shown later.
@@ -133,6 +128,34 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     }
     if stream.edit == edit && !needs_check {
         session.print_warning("warning: the tables were not checked, since no agent runs the stream");
+    }
+    Ok(())
+}
+
+/// Waits until an edit has taken effect. `stream` is from the edit's response. Fails if agents refuse the edit.
+pub(crate) async fn until_in_force(
+    session: &Session,
+    mut stream: v1::Stream,
+    edit: u64,
+) -> Result<(), Failure> {
+    let needs_check = stream.pending_edit == edit;
+    wait(session, &mut stream, edit).await?;
+    check_in_force(&stream, edit, needs_check)
+}
+
+async fn wait(session: &Session, stream: &mut v1::Stream, edit: u64) -> Result<(), Failure> {
+    let id = stream.id.clone();
+    tokio::select! {
+        checked = until_checked(session, stream, edit) => checked,
+        () = tokio::time::sleep(session.wait_timeout()) => Err(not_checked(Exit::TimedOut, &id)),
+        _ = tokio::signal::ctrl_c() => Err(not_checked(Exit::Interrupted, &id)),
+    }
+}
+
+fn check_in_force(stream: &v1::Stream, edit: u64, needs_check: bool) -> Result<(), Failure> {
+    if stream.refused_edit == edit || (needs_check && stream.edit < edit) {
+        let what = format!("stream {} was not edited, and goes on as before", stream.id);
+        return Err(Failure::new(Exit::Conflict, what, stream.edit_error.clone()));
     }
     Ok(())
 }

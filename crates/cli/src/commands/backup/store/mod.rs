@@ -173,11 +173,7 @@ async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
     let mut added = send(session, &request).await?;
     let mut checks = Vec::new();
     if !args.trial.dry_run && !args.no_check {
-        checks = check::run(session, &request, &added.name).await?;
-        let is_tested = checks.iter().any(MemberCheck::has_passed);
-        if let (Some(options), Some(keys), false) = (&added.s3, &request.keys, is_tested) {
-            check(&location, options, keys).await?;
-        }
+        checks = test(session, &request, &added).await?;
     }
     if !args.trial.dry_run {
         let had_registry_backups =
@@ -193,6 +189,29 @@ async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
         }
     }
     Ok((added.name.clone(), Added { store: views::Store::from(added), checks }))
+}
+
+/// Tests a store, and then adds it or replaces its settings.
+pub(crate) async fn test_and_add(session: &Session, request: v1::AddStoreRequest) -> Result<(), Failure> {
+    let planned = send(session, &v1::AddStoreRequest { validate_only: true, ..request.clone() }).await?;
+    if !test(session, &request, &planned).await?.iter().any(MemberCheck::has_passed) {
+        session.print_warning(&format!("warning: store {} was not checked by any member", planned.name));
+    }
+    send(session, &v1::AddStoreRequest { validate_only: false, ..request }).await.map(drop)
+}
+
+/// Asks the region's members to test the store that the request's dry run has returned.
+async fn test(
+    session: &Session,
+    request: &v1::AddStoreRequest,
+    planned: &v1::Store,
+) -> Result<Vec<MemberCheck>, Failure> {
+    let checks = check::run(session, request, &planned.name).await?;
+    let is_tested = checks.iter().any(MemberCheck::has_passed);
+    if let (Some(options), Some(keys), false) = (&planned.s3, &request.keys, is_tested) {
+        check(&location_of(&request.url, &Bucket::default())?, options, keys).await?;
+    }
+    Ok(checks)
 }
 
 /// Gives a known bucket these options and keys, without testing them.

@@ -257,3 +257,27 @@ async fn large_masking_rules_reach_the_agent_once_and_are_spread_over_several_re
     }
     assert_eq!(request.reports.len(), 5);
 }
+
+#[tokio::test]
+async fn a_dry_run_names_the_hidden_values_that_differ() {
+    let fleet = start().await;
+    let first = format!("whsec_{}", "A".repeat(32));
+    let request = v1::CreateStreamRequest { signing_secret: first.clone(), ..creation("prod", "") };
+    let created =
+        CdcServiceClient::new(fleet.admin.clone()).create_stream(request).await.unwrap().into_inner();
+    assert_eq!(created.signing_secret, "");
+    let stream = created.stream.unwrap();
+    let probe = |secret: &str| v1::UpdateStreamRequest {
+        sink_url: URL.into(),
+        signing_secret: secret.into(),
+        validate_only: true,
+        ..edit(&stream)
+    };
+    let same = update(&fleet.admin, probe(&first)).await.unwrap();
+    assert!(same.changed_fields.is_empty() && same.stream.unwrap().overlap_end_time.is_none());
+    let rotation = probe(&first.replace('A', "B"));
+    assert_eq!(update(&fleet.admin, rotation.clone()).await.unwrap().changed_fields, ["signing_secret"]);
+    let done =
+        update(&fleet.admin, v1::UpdateStreamRequest { validate_only: false, ..rotation }).await.unwrap();
+    assert!(done.signing_secret.is_empty() && done.stream.unwrap().overlap_end_time.is_some());
+}

@@ -118,3 +118,36 @@ async fn an_edit_obeys_the_policy_on_creating_webhooks_and_a_retry_never_reveals
         assert!(refused.message().contains("no-webhooks"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_dry_run_names_the_hidden_values_that_differ() {
+    let fleet = Fleet::start().await;
+    call(&fleet.admin, Rpc::WebhookChangeAllowedHosts, json!({"add": ["billing.example"]})).await.unwrap();
+    let mut client = WebhookServiceClient::new(fleet.admin.clone());
+    let (url, first) = ("https://billing.example/events", format!("whsec_{}", "A".repeat(32)));
+    let create = v1::CreateWebhookRequest {
+        request_id: "create".into(),
+        name: "billing".into(),
+        url: url.into(),
+        signing_secret: first.clone(),
+        ..Default::default()
+    };
+    assert_eq!(client.create_webhook(create).await.unwrap().into_inner().secret_key, "");
+    let probe = |url: &str, secret: &str| v1::UpdateWebhookRequest {
+        request_id: "edit".into(),
+        name: "billing".into(),
+        url: url.into(),
+        signing_secret: secret.into(),
+        validate_only: true,
+        ..Default::default()
+    };
+    let same = client.update_webhook(probe(url, &first)).await.unwrap().into_inner();
+    assert!(same.changed_fields.is_empty() && same.webhook.unwrap().overlap_end_time.is_none());
+    let edit = probe("https://billing.example/other", &first.replace('A', "B"));
+    let changed = client.update_webhook(edit.clone()).await.unwrap().into_inner();
+    assert_eq!(changed.changed_fields, ["url", "signing_secret"]);
+    let done = client.update_webhook(v1::UpdateWebhookRequest { validate_only: false, ..edit }).await;
+    let done = done.unwrap().into_inner();
+    assert!(done.secret_key.is_empty() && done.webhook.unwrap().overlap_end_time.is_some());
+    assert_eq!(reason(&client.update_webhook(probe(url, "whsec_AAAA")).await.unwrap_err()), "BAD_FIELD");
+}

@@ -6,6 +6,7 @@ mod cdc_failover;
 mod checkpoints;
 mod compliance;
 pub(crate) mod encryption;
+pub(crate) mod fleet_file;
 pub(crate) mod group_config;
 mod isolation;
 mod load_history;

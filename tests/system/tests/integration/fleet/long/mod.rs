@@ -2,6 +2,7 @@
 
 mod advice;
 mod checkpoints;
+mod fleet_file;
 mod hostile_settings;
 mod integrity;
 mod isolation;

@@ -172,7 +172,7 @@ async fn the_fleet_follows_its_file() -> Result<()> {
     a_bad_last_object_changes_nothing(&repository)?;
     a_failed_run_is_finished_by_the_next(&repository).await?;
     removals_need_acceptance(&repository)?;
-    a_viewer_sees_drift_and_changes_nothing(&repository).await?;
+    an_auditor_sees_drift_and_changes_nothing(&repository).await?;
     an_approved_step_is_made_by_the_next_run(&repository).await?;
     drop(repository);
     fleet.shutdown().await
@@ -217,6 +217,7 @@ async fn each_kind_is_edited(repository: &Repository<'_>) -> Result<()> {
         ("maintenance_window: sun 02:00-04:00 UTC", "slow_statement_threshold: 1s"),
         ("min_severity: warning", "min_severity: critical"),
         ("[tenant.created]", "[tenant.created, tenant.deleted]"),
+        ("migrations/ehr", "migrations/ehr\n    rollout: {canary_tenants: [staging], soak: 0s}"),
         ("labels: {tier: gold}", "labels: {ward: icu}"),
         ("connections: 40", "connections: 30"),
         ("[public.patient]", "[public.patient, public.visit]"),
@@ -293,8 +294,8 @@ fn removals_need_acceptance(repository: &Repository<'_>) -> Result<()> {
     repository.expect(PLAN, 10, &kept).map(drop)
 }
 
-async fn a_viewer_sees_drift_and_changes_nothing(repository: &Repository<'_>) -> Result<()> {
-    repository.enroll(Role::Viewer, "vera").await?;
+async fn an_auditor_sees_drift_and_changes_nothing(repository: &Repository<'_>) -> Result<()> {
+    repository.enroll(Role::Auditor, "vera").await?;
     repository.write("fleet.yaml", "version: 1\ngroups: [{name: vn-1, settings: {work_mem: 12MB}}]\n")?;
     repository.expect_as("vera", PLAN, 10, &[r#""8MB" -> "12MB""#, "you may not make this change"])?;
     repository.expect_as("vera", APPLY, 5, &["nothing was changed"]).map(drop)

@@ -33,4 +33,16 @@ mod tests {
     fn the_manual_has_the_current_schema() {
         reeve_local::docs::check("reference/fleet.schema.json", |_| Ok(super::text())).unwrap();
     }
+
+    #[test]
+    fn the_reference_names_every_field() {
+        let page = reeve_local::docs::read("reference/fleet-file.md").unwrap();
+        let schema: serde_json::Value = serde_json::from_str(&super::text()).unwrap();
+        let objects = schema["definitions"].as_object().unwrap().values().chain([&schema]);
+        let fields = objects.filter_map(|one| one["properties"].as_object()).flat_map(serde_json::Map::keys);
+        let is_named =
+            |field: &str| ["`@`", "`@: ", "{@: "].iter().any(|form| page.contains(&form.replace('@', field)));
+        let missing: Vec<&String> = fields.filter(|field| !is_named(field)).collect();
+        assert!(missing.is_empty(), "{missing:?}");
+    }
 }

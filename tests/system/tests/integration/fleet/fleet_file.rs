@@ -212,6 +212,7 @@ async fn each_kind_is_edited(repository: &Repository<'_>) -> Result<()> {
     repository.edit(&[
         ("  - name: vn\n", "  - name: vn\n  - name: eu\n"),
         ("host: loopback", "host: loopback\n  - host: lab.example"),
+        ("pitr_days: 0", "pitr_days: 0, registry_backups: false"),
         ("daily: 14", "daily: 21"),
         ("work_mem: 16MB, jit: off}", "work_mem: 32MB}\n    lease: 15s\n    offline_limit: 2d"),
         ("maintenance_window: sun 02:00-04:00 UTC", "slow_statement_threshold: 1s"),
@@ -228,6 +229,7 @@ async fn each_kind_is_edited(repository: &Repository<'_>) -> Result<()> {
     let kinds = [
         "region",
         "allowed host",
+        "store",
         "backup policy",
         "group",
         "receiver",

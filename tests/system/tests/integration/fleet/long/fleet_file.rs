@@ -5,16 +5,14 @@ use reeve_client::v1::Durability;
 use reeve_local::{Fleet, fake_agent};
 use serde_json::json;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fleet::fleet_file::{Repository, column};
-use crate::migrations::fixture::PATIENT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_tenants_are_applied_and_exported() -> Result<()> {
-    let fleet = Fleet::builder().nodes(1).regions([""; 0]).direct().start().await?;
+    let fleet = Fleet::builder().nodes(1).regions([""; 0]).schema("ehr", SMALL_EHR).direct().start().await?;
     let agents = fake_agent::region(&fleet, "vn", 4).await?;
     let repository = Repository::empty(&fleet).await?;
-    repository.write("ehr/1_patient.sql", PATIENT)?;
-    repository.expect("schema push ehr ehr --no-trial", 0, &[])?;
     let head = "version: 1\nx-all: &all {region_policy: {home: vn}, schema: {channel: ehr}}\ntenants:";
     let tenants = (0..1_000)
         .map(|n| format!("- {{<<: *all, slug: t{n}, claims: [{{kind: domain, key: t{n}.example}}]}}"));
@@ -47,7 +45,7 @@ async fn an_export_names_what_an_empty_fleet_lacks() -> Result<()> {
     let before = repository.json("export", 0)?;
     repository.write("fleet.yaml", &export)?;
     let missing =
-        ["receiver on-call: secret_url", "webhook billing: url", "signing_secret", "channel ehr: migrations"];
+        ["receiver on-call: secret_url", "webhook billing: url", "signing_secret", "needs `migrations`"];
     repository.expect("apply fleet.yaml", 2, &missing)?;
     ensure!(repository.json("export", 0)? == before, "the refused file changed the fleet");
     drop(repository);

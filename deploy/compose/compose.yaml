@@ -59,12 +59,13 @@ services:
       REEVE_NODES: registry-1 registry-2 registry-3
       REEVE_MEMBERS: db-1 db-2 db-3
       REEVE_ALLOW: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
-      REEVE_STORE_SCRIPT: /usr/local/lib/reeve/s3-store.sh
+      REEVE_STORE_URL: s3://backups/tenants
+      REEVE_STORE_OPTIONS: --endpoint https://s3:8443
     volumes:
       - admin:/var/lib/reeve
       - registry-invitations:/published/registry
       - db-invitations:/published/db
-      - s3-keys:/s3:ro
+      - s3-keys:/etc/reeve/store:ro
     healthcheck:
       test: [CMD, test, -e, /tmp/complete]
       interval: 5s

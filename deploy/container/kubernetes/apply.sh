@@ -1,0 +1,55 @@
+#!/usr/bin/env bash
+# Entrypoint of the Jobs reeve-apply and reeve-wait. It prints the admin pod's progress until that is done, and then
+# applies the fleet's file. Arguments go to `reeve apply`.
+#
+#   REEVE_FLEET   `file`; `image`, if the container `copy` also fills /fleet; or unset, to only wait
+#   REEVE_NODES   the registry's addresses, separated by commas
+set -euo pipefail
+here=$(dirname "$0")/..
+# shellcheck source=deploy/container/common.sh
+source "$here/common.sh"
+# shellcheck source=deploy/container/publish.sh
+source "$here/publish.sh"
+trap 'exit 143' TERM
+umask 077
+
+fleet=/fleet
+given=/etc/reeve/fleet/fleet.yaml
+
+stop() { log "error: $*" && exit 1; }
+
+wait_for_admin() {
+    local status message last=
+    log "waiting for the pod reeve-admin-0. If nothing follows, see \`kubectl -n $NAMESPACE describe pod reeve-admin-0\`"
+    while true; do
+        if status=$(published reeve-apply "$HOSTNAME.status") && [ -n "$status" ]; then
+            message=$(jq -r .message <<<"$status")
+            case $(jq -r .state <<<"$status") in
+            failed) stop "$message" ;;
+            done) log "$message" && return ;;
+            esac
+            [ "$message" = "$last" ] || log "$message"
+            last=$message
+        fi
+        pause 1
+    done
+}
+
+gather_files() {
+    if [ "$REEVE_FLEET" = image ]; then
+        [ -s "$fleet/.copied" ] || log "waiting for the files from fleet.image"
+        until [ -s "$fleet/.copied" ]; do pause 1; done
+        [ "$(<"$fleet/.copied")" = 0 ] || stop "the files were not copied from fleet.image; see the log of the container copy"
+    fi
+    [ -e "$given" ] || return 0
+    [ ! -e "$fleet/fleet.yaml" ] || stop "fleet.file is set, and fleet.image has a fleet.yaml too; keep only one of them"
+    cp "$given" "$fleet/fleet.yaml"
+}
+
+wait_for_admin
+[ -n "${REEVE_FLEET:-}" ] || exit 0
+# The token expires, so it is used before any further wait.
+until token=$(published reeve-apply "$HOSTNAME"); do pause 1; done
+reeve --quiet cluster enroll --token-file /dev/stdin --name reeve-apply --nodes "$REEVE_NODES" <<<"$token" >/dev/null
+gather_files
+exec reeve apply "$fleet" "$@"

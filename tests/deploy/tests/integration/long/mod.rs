@@ -6,5 +6,6 @@ mod monitoring;
 mod packages;
 mod recover;
 mod recover_migrations;
+mod rejoin;
 mod reverted;
 mod upgrade;

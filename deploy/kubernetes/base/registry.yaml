@@ -7,6 +7,8 @@ metadata:
     app.kubernetes.io/part-of: reeve
 spec:
   maxUnavailable: 1
+  # Otherwise corrected values could not replace the pods of a set that crashes.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: { app.kubernetes.io/name: "reeve-registry" }
 ---

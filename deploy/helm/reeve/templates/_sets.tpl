@@ -10,6 +10,8 @@ metadata:
     {{- include "reeve.labels" .root | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # Otherwise corrected values could not replace the pods of a set that crashes.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: { app.kubernetes.io/name: {{ quote .name }} }
 {{- end }}

@@ -89,7 +89,7 @@ serve() {
     remove_stale_cgroups
     create_cgroups "$$" || unavailable "it needs to create cgroups with the cpu and memory controllers"
     # Every process and mount ends with these namespaces. Go's servers collect garbage less often, to save CPU.
-    exec 3< <(exec env -i "PATH=$state/bin:$PATH" "HOME=$state" "KUBE_DIR=$KUBE_DIR" "KUBE_ID=$$" GOGC=300 \
+    exec 3< <(exec env -i "PATH=$state/bin:$PATH" "HOME=$state" "KUBE_DIR=$KUBE_DIR" GOGC=300 \
         setpriv --pdeathsig KILL unshare --net --mount --pid --fork --kill-child --mount-proc \
         "$scripts/control-plane.sh" </dev/null 2>"$logs/start.log" 9>&-)
     cluster=$!

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The cgroups of a cluster, for cgroup v1 and v2. They are named after the process that serves it, and have one child for
-# the control plane and one for each node.
+# The cgroups of a cluster, for cgroup v1 and v2. They are named after the process that serves it, and have a child for
+# the control plane and for each node.
 
 is_cgroup_v2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
 
@@ -46,15 +46,15 @@ create_cgroups() {
     fi
     for parent in "${parents[@]}"; do
         create_cgroup "$parent/reeve-kubernetes-$1" || return
-        # Two for each child, which share it equally. A starved primary would lose its lease.
-        set_cpu_weight "$parent/reeve-kubernetes-$1" 8
+        # One for each child. A node can use what the others leave, and a starved primary would lose its lease.
+        set_cpu_weight "$parent/reeve-kubernetes-$1" 4
     done
 }
 
 # join_cgroup NAME moves this shell to a new child of the cluster's cgroup.
 join_cgroup() {
     local parent
-    for parent in $(cgroups_of "$KUBE_ID"); do
+    for parent in $(cgroups_of "$(<"${state:?}/serve.pid")"); do
         create_cgroup "$parent/$1"
         echo 0 >"$parent/$1/cgroup.procs"
     done

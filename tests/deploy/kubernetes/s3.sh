@@ -15,8 +15,11 @@ jq -n --arg accessKey "$access" --arg secretKey "$secret" '{identities: [{
     name: "reeve", credentials: [{$accessKey, $secretKey}], actions: ["Admin", "Read", "Write", "List"]
 }]}' >identities.json
 
-# Its other servers take ports such as 8080, so they leave 127.0.0.1 free for port forwarding.
-weed server -dir=data -ip=127.0.0.2 -ip.bind=127.0.0.2 -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 \
+# Its parts connect through sockets with fixed names in /tmp, so with a shared /tmp they would reach another cluster's.
+# They also take ports such as 8080, so they leave 127.0.0.1 to port forwarding.
+# shellcheck disable=SC2016
+unshare --mount sh -c 'mount --bind . /tmp && cd /tmp && exec "$@"' sh "$(realpath "$state/bin/weed")" server -dir=data \
+    -ip=127.0.0.2 -ip.bind=127.0.0.2 -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 \
     -s3 -s3.ip.bind="$control_address" -s3.port.https="${s3_endpoint##*:}" -s3.port.iceberg=0 -s3.config=identities.json \
     -s3.cert.file=server.crt -s3.key.file=server.key &
 

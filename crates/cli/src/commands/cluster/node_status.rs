@@ -21,6 +21,7 @@ const READING_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct ClusterView {
     /// The most authoritative response: the leader's, if there is a leader.
     pub best: v1::GetClusterResponse,
+    /// A node without an entry was not checked, because this machine has no route to the nodes' own addresses.
     pub answers: BTreeMap<u64, NodeResponse>,
     pub now: SystemTime,
     /// Certificates of people, services and agents. Only `cluster check` fetches them.
@@ -52,7 +53,7 @@ impl ClusterView {
         if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
             drop(session.renew().await);
         }
-        let (_, credentials) = session.endpoints()?;
+        let (addresses, credentials) = session.endpoints()?;
         let calls = first.nodes.iter().map(async |node| {
             let answer = match Api::connect(std::slice::from_ref(&node.api_address), &credentials) {
                 // Hashing needs a long timeout. Make a quick call first, so that an unreachable node fails early.
@@ -72,7 +73,12 @@ impl ClusterView {
             };
             (node.id, answer)
         });
-        let answers: BTreeMap<u64, NodeResponse> = join_all(calls).await.into_iter().collect();
+        let mut answers: BTreeMap<u64, NodeResponse> = join_all(calls).await.into_iter().collect();
+        // Through a tunnel or a load balancer, the nodes' own addresses may be out of reach while the nodes are healthy.
+        let is_advertised = |address: &String| first.nodes.iter().any(|node| node.api_address == *address);
+        if answers.values().all(Result::is_err) && !addresses.iter().all(is_advertised) {
+            answers = BTreeMap::from([(own_id(&first), Ok(first.clone()))]);
+        }
         Ok(ClusterView::of(first, answers, SystemTime::now()))
     }
 
@@ -94,6 +100,14 @@ impl ClusterView {
             group_alarms: Vec::new(),
             key_alarms: Vec::new(),
         }
+    }
+
+    pub fn is_checked(&self, node: u64) -> bool {
+        self.answers.contains_key(&node)
+    }
+
+    pub fn unchecked_voters(&self) -> usize {
+        self.voters().filter(|node| !self.is_checked(node.id)).count()
     }
 
     /// A node's own status response.

@@ -21,7 +21,9 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     if !is_unanswered {
         return failure;
     }
-    let Some(picture) = picture(session).await.filter(|picture| picture.leader().is_none()) else {
+    let is_explainable =
+        |picture: &ClusterView| picture.leader().is_none() && picture.unchecked_voters() == 0;
+    let Some(picture) = picture(session).await.filter(is_explainable) else {
         return failure;
     };
     let down = picture.voters().filter(|node| picture.response(node.id).is_none());

@@ -99,6 +99,15 @@ fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
+fn nodes_behind_a_tunnel_are_reported_as_not_checked() {
+    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(NOW as u64);
+    let view = ClusterView::of(healthy_response(1), [(1, Ok(healthy_response(1)))].into(), now);
+    assert_eq!(kinds(&view), []);
+    let note = alarms(&view).into_iter().find(|alarm| alarm.kind == "nodes_unchecked").unwrap();
+    assert!(note.what.starts_with("2 of 3 voters were not checked"), "{}", note.what);
+}
+
+#[test]
 fn a_backup_is_reported_overdue_only_after_a_node_has_listed_the_backup_store() {
     let backup_alarms = |listed: &'static [u64]| {
         let restarted = move |id: u64, response: &mut v1::GetClusterResponse| {

@@ -1,5 +1,7 @@
 //! Output for the registry's nodes and quorum.
 
+use std::num::NonZeroUsize;
+
 use reeve_describe::registry;
 use serde::Serialize;
 
@@ -34,6 +36,9 @@ pub struct Quorum {
     pub needed: usize,
     /// How many more voters can fail without losing the quorum.
     pub spare: usize,
+    /// Voters that this machine has no route to. They are not counted as healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<NonZeroUsize>,
 }
 
 #[derive(Debug, Serialize)]
@@ -85,6 +90,7 @@ impl From<&ClusterView> for Cluster {
         let best = &picture.best;
         let (voters, healthy) = (picture.voters().count(), healthy(picture));
         let needed = voters / 2 + 1;
+        let unchecked = NonZeroUsize::new(picture.unchecked_voters());
         Cluster {
             cluster: best.cluster.clone(),
             cluster_id: best.cluster_id.clone(),
@@ -94,7 +100,7 @@ impl From<&ClusterView> for Cluster {
             applied_index: best.applied_index,
             tenants: best.tenants,
             state_hash: best.state_hash.clone(),
-            quorum: Quorum { voters, healthy, needed, spare: healthy.saturating_sub(needed) },
+            quorum: Quorum { voters, healthy, needed, spare: healthy.saturating_sub(needed), unchecked },
             nodes: best.nodes.iter().map(|node| Node::of(picture, node)).collect(),
             alarms: alarms(picture).into_iter().filter(|alarm| alarm.level > Level::Note).collect(),
             freshness: Freshness::of(best.freshness),
@@ -198,6 +204,7 @@ impl Cluster {
         let row = |node: &Node| {
             let own = node.own.as_ref();
             let stale = match (own, own.and_then(|own| own.staleness_ms)) {
+                (None, _) if node.unreachable.is_none() => "not checked".to_owned(),
                 (None, _) => "no answer".to_owned(),
                 (Some(_), None) => "unknown".to_owned(),
                 (Some(_), stale) => ms(stale),
@@ -257,7 +264,10 @@ impl Cluster {
 
 impl Quorum {
     fn description(&self) -> String {
-        let Quorum { voters, healthy, needed, spare } = self;
+        let Quorum { voters, healthy, needed, spare, unchecked } = self;
+        if let Some(unchecked) = unchecked {
+            return format!("{unchecked} of {voters} voters were not checked from this machine");
+        }
         match healthy < needed {
             true => format!("lost: {healthy} of {voters} voters, {needed} are needed"),
             false => format!("{healthy} of {voters} voters, tolerates the loss of {spare}"),

@@ -24,7 +24,8 @@ const NAMED_MAX: usize = 10;
 const STUCK_READ_MAX: usize = 10_000;
 /// The kinds of alarm that mean that something could not be checked. These alarms have the level `Note`. `reeve
 /// status` omits all other alarms with that level.
-const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
+const UNCHECKED: [&str; 4] =
+    ["nodes_unchecked", "group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
 pub fn registry(view: &ClusterView) -> Vec<Finding> {
     let mut all = alarms(view);

@@ -110,7 +110,19 @@ impl AlarmList {
             let fix = "start the nodes that are down; if they are permanently lost, see docs/guides/recover-registry.md";
             self.add(Level::Failure, "no_leader", 0, what, fix);
         }
-        if well < quorum {
+        if picture.unchecked_voters() > 0 {
+            let what = format!(
+                "{} of {voters} voters were not checked: this machine does not reach the nodes' own addresses",
+                picture.unchecked_voters()
+            );
+            self.add(
+                Level::Note,
+                "nodes_unchecked",
+                0,
+                what,
+                "run this command inside the cluster's network",
+            );
+        } else if well < quorum {
             let what = format!("{well} of {voters} voters are healthy, and {quorum} are needed");
             self.add(
                 Level::Failure,

@@ -20,7 +20,7 @@ use crate::session::Session;
 /// Each check's description, and the kinds of alarm that are reported under that check.
 const QUESTIONS: [(&str, &[&str]); 20] = [
     ("a node answers and accepts your identity", &[]),
-    ("every node answers", &["unreachable", "silent"]),
+    ("every node answers", &["unreachable", "silent", "nodes_unchecked"]),
     ("a quorum follows a leader", &["no_leader", "quorum_lost"]),
     ("the cluster can tolerate a node failure", &["quorum_at_edge"]),
     ("the number of voters is odd", &["even_voters"]),

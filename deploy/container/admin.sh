@@ -100,11 +100,12 @@ invite_node() { invite node "$1" - --dir "$cluster" --http 0.0.0.0:7403; }
 
 # Each of these fails while something is missing. This one returns 2 or more until agents can be invited.
 reconcile_nodes() {
-    local status host old incomplete=0
+    local status ids host newest old incomplete=0
     # No node of a new cluster runs yet, so asking for its status first would only time out.
     [ -z "${is_new_cluster:-}" ] || invite_node "${nodes[0]}"
     is_new_cluster=
-    if ! status=$(reeve cluster status --timeout 5s -o json 2>/dev/null) || ! jq -e '.leader_id > 0' <<<"$status" >/dev/null; then
+    if ! status=$(reeve cluster status --timeout 5s -o json 2>/dev/null) ||
+        ! ids=$(jq -ce 'select(.leader_id > 0) | [.nodes[].id]' <<<"$status"); then
         [ ! -e "$bootstrap" ] || invite_node "${nodes[0]}"
         waiting "waiting for the registry to have a leader" || return 2
     fi
@@ -114,10 +115,9 @@ reconcile_nodes() {
         uninvite "${nodes[0]}" || return 2
         rm "$bootstrap"
     fi
-    for host in "${nodes[@]}"; do
-        # Prints the older ids at this address, and fails unless the newest one answers.
-        if old=$(jq -er --arg at "$host:7400" '[.nodes[] | select(.api_address == $at)] | sort_by(.id)
-            | select(length > 0 and last.unreachable == null) | .[:-1] | map(.id) | join(" ")' <<<"$status"); then
+    # For each host: whether the newest node at its address answers, and the older ids.
+    while read -r -u 4 host newest old; do
+        if [ "$newest" = answers ]; then
             uninvite "$host" || incomplete=$((incomplete | 1))
             for old in $old; do
                 reeve cluster remove-node "$old" --confirm "$REEVE_CLUSTER/$old" --timeout 30s ||
@@ -127,12 +127,13 @@ reconcile_nodes() {
             invite_node "$host"
             waiting "waiting for $(name_of "$host") to join"
             # Agents learn the nodes' addresses from their invitation, so they wait until all have joined once.
-            jq -e --arg at "$host:7400" 'any(.nodes[]; .api_address == $at)' <<<"$status" >/dev/null || incomplete=2
+            [ "$newest" != none ] || incomplete=2
             incomplete=$((incomplete | 1))
         fi
-    done
-    [ "$(jq -c '[.nodes[].id]' <<<"$status")" = "${known_nodes:-}" ] ||
-        { reeve --quiet context refresh && known_nodes=$(jq -c '[.nodes[].id]' <<<"$status"); }
+    done 4< <(jq -r '$ARGS.positional[] as $host | [.nodes[] | select(.api_address == "\($host):7400")] | sort_by(.id)
+        | [$host, if . == [] then "none" elif last.unreachable then "unreachable" else "answers" end, .[:-1][].id] | join(" ")' \
+        --args "${nodes[@]}" <<<"$status")
+    [ "$ids" = "${known_nodes:-}" ] || { reeve --quiet context refresh && known_nodes=$ids; }
     return "$incomplete"
 }
 
@@ -244,8 +245,8 @@ run_round() {
 
 jobs=() last_message='' failures=0
 while true; do
-    if run_round; then outcome="done"; else outcome=$(jq -rs 'if any(.state == "failed") then "failed" else "working" end' "$reasons"); fi
-    message=$({ jq -r .message "$reasons" && cat "$notes"; } | awk '$0 == "" || !seen[$0]++')
+    if run_round; then outcome="done"; elif grep -qz '^failed: ' "$reasons"; then outcome=failed; else outcome=working; fi
+    message=$({ reason_texts && cat "$notes"; } | awk '$0 == "" || !seen[$0]++')
     [ "$outcome" != "done" ] || message="the fleet is ready${message:+$'\n'$message}"
     : "${message:=working}"
     [ "$message" = "$last_message" ] || log "$message"

@@ -33,12 +33,14 @@ waiting() { add_reason working "$*"; }
 failed() { add_reason failed "$*"; }
 add_reason() {
     if [ -n "${reasons:-}" ]; then
-        jq -cn --arg state "$1" --arg message "$2" '{$state, $message}' >>"$reasons"
+        printf '%s: %s\0' "$1" "$2" >>"$reasons"
     else
         log "$2"
     fi
     return 1
 }
+
+reason_texts() { cut -zd ' ' -f 2- "$reasons" | tr '\0' '\n'; }
 
 # attempt TEXT COMMAND...: runs a `reeve` command, and passes on its output. If it fails, TEXT and its error are a reason.
 attempt() {

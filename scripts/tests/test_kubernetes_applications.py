@@ -112,8 +112,7 @@ class Applications(Fleet):
         env = self.env | ({"REEVE_APPLICATIONS": json.dumps(applications)} if applications else {})
         command = ["bash", "-c", ROUND, "round", str(SCRIPTS)]
         ran = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
-        reasons = [json.loads(line) for line in (self.folder / "reasons").read_text().splitlines()]
-        found = "\n".join(f"{one['state']}: {one['message']}" for one in reasons)
+        found = (self.folder / "reasons").read_text().removesuffix("\0").replace("\0", "\n")
         self.assertRegex(found, reason or r"\A\Z", ran.stderr)
         self.assertEqual(ran.returncode, 1 if reason else 0, ran.stderr)
         self.assertEqual(ran.stdout, "")

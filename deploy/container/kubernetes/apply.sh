@@ -19,10 +19,13 @@ given=/etc/reeve/fleet/fleet.yaml
 stop() { log "error: $*" && exit 1; }
 
 wait_for_admin() {
-    local status message last=
+    local secret status message seen='' last=
     log "waiting for the pod reeve-admin-0. If nothing follows, see \`kubectl -n $NAMESPACE describe pod reeve-admin-0\`"
     while true; do
-        if status=$(published reeve-apply "$HOSTNAME.status") && [ -n "$status" ]; then
+        # jq starts slowly, so it runs only after a change.
+        if secret=$(kube GET secrets/reeve-apply-invitations) && [ "$secret" != "$seen" ]; then
+            seen=$secret
+            status=$(jq -r --arg key "$HOSTNAME.status" '.data[$key] // "" | @base64d' <<<"$secret")
             message=$(jq -r .message <<<"$status")
             case $(jq -r .state <<<"$status") in
             failed) stop "$message" ;;

@@ -96,7 +96,7 @@ answer_jobs() {
         outcome=$1 message=$2 token=
         if [ "$outcome" = "done" ] && ! token=$(attempt "the Job has no token" \
             reeve cluster join-token --role admin --name reeve-apply --ttl 10m --timeout 10s); then
-            outcome=working message=$(jq -rs last.message "$reasons")
+            outcome=working message=$(reason_texts)
         fi
         jq -Rs --arg job "$job" --arg state "$outcome" --rawfile message <(printf %s "$message") \
             '{data: ({"\($job).status": ({$state, $message} | tojson | @base64)} + if $state == "done" then {($job): @base64} else {} end)}' \

@@ -36,6 +36,7 @@ create_values() {
     jq -n --arg repository "$image" --arg tag "$1" '{requests: {cpu: "100m"}} as $small | {
         image: {$repository, $tag},
         store: {url: "s3://\(env.S3_BUCKET)/reeve", endpoint: env.S3_ENDPOINT},
+        admin: {resources: {requests: {cpu: "200m"}}},
         registry: {resources: $small},
         database: {resources: $small, env: [{name: "REEVE_AGENT_HEALTH__MIN_FREE_DISK", value: "1MB"}]}
     }' >test.json

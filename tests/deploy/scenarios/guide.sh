@@ -214,7 +214,7 @@ stage_volume() {
     before=$(uids_of reeve-db)
     set_values '.groups["reeve-db"].volume.size = "30Gi" | .groups["reeve-db-b"].members = 2'
     refused "Helm cannot enlarge the volumes of reeve-db"
-    grep -oE 'kubectl -n reeve (patch pvc|delete statefulset) .*' refusal | awk '!seen[$0]++' >enlarge.sh
+    k logs job/reeve-check | grep -oE 'kubectl -n reeve (patch pvc|delete statefulset) .*' >enlarge.sh
     bash -ex enlarge.sh
     deploy
     k get pvc data-reeve-db-{0,1,2} -o json | holds '.items | all(.spec.resources.requests.storage == "30Gi")'

@@ -217,7 +217,10 @@ reconcile_kubernetes() {
     if [ -s "$round/groups.json" ] && ! is_recovering; then
         remove_members || is_complete=
         set_zones
-        reconcile_applications || is_complete=
+        # This is half of a round's work, so it rests after a success, unless a Job waits only for it.
+        if [ "$SECONDS" -ge "${applications_due:-0}" ] || { [ "${#jobs[@]}" != 0 ] && [ -n "$is_complete" ]; }; then
+            if reconcile_applications; then applications_due=$((SECONDS + 20)); else applications_due=0 is_complete=; fi
+        fi
         write_state || is_complete=
     fi
     [ "${#jobs[@]}" != 0 ] || return 0

@@ -22,8 +22,9 @@ write_state() {
     [ "$code" != 4 ] || return 0
     [ "$code" = 0 ] || waiting "$(<"$round/error")" || return
     old=$(jq -c '.data["state.json"] // "null" | try fromjson catch null' <<<"$map")
+    [ -n "${release:-}" ] || release=$(reeve version -o json | jq -r .version)
     new=$(jq -c -L "$here/kubernetes" -f "$here/kubernetes/state.jq" --argjson old "$old" --arg region "$REEVE_REGION" \
-        --arg release "$(reeve version -o json | jq -r .version)" --argjson stores "$(<"$round/stores.json")" "$picture") ||
+        --arg release "$release" --argjson stores "$(<"$round/stores.json")" "$picture") ||
         failed "state.json was not made" || return
     [ "$new" = "$old" ] || jq -n --arg state "$new" '{data: {"state.json": $state}}' |
         kube PATCH configmaps/reeve-state >/dev/null 2>"$round/error" || waiting "$(<"$round/error")"

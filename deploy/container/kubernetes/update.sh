@@ -36,10 +36,12 @@ take_picture() {
         reeve group get "$group" --timeout 5s -o json >>"$round/details.json" 2>/dev/null || true
     done
     ! is_recovering || recovering=true
-    jq --slurpfile sets "$round/sets.json" --slurpfile status "$round/status.json" \
+    jq -c --slurpfile sets "$round/sets.json" --slurpfile status "$round/status.json" \
         --slurpfile listed "$round/groups.json" --slurpfile details "$round/details.json" \
         --arg registry "$registry" --arg self "$HOSTNAME" --argjson recovering "$recovering" '{
-            $sets, pods: .items, $registry, $self, $recovering, paused: (env.REEVE_UPDATES_PAUSED == "true"),
+            sets: [$sets[] | del(.metadata.managedFields, .spec.template)],
+            pods: [.items[] | del(.metadata.managedFields) | .spec |= {nodeName}],
+            $registry, $self, $recovering, paused: (env.REEVE_UPDATES_PAUSED == "true"),
             cluster: $status[0], groups: ([$listed[].groups[], $details[] | {key: .name, value: .}] | from_entries)
         }' "$round/pods.json" >"$picture"
 }

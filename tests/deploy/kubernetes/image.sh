@@ -45,34 +45,37 @@ build() {
     rm -f "$oci/index.json"
     # `buildah push` would compress every layer again, which takes minutes.
     buildah commit --quiet --rm --disable-compression "$container" "oci:$oci:$image"
+    mv "$oci/index.json" "$work"
 }
 
-# Prints the files that the last image consists of.
+# Prints the files in that folder that the image consists of, except its index.
 image_files() (
     cd "$oci"
-    manifest=$(jq -r '"blobs/" + .manifests[0].digest | sub(":"; "/")' index.json)
-    printf '%s\n' oci-layout index.json "$manifest"
+    manifest=$(jq -r '"blobs/" + .manifests[0].digest | sub(":"; "/")' "$work/index.json")
+    printf '%s\n' oci-layout "$manifest"
     jq -r '.config, .layers[] | "blobs/" + .digest | sub(":"; "/")' "$manifest"
+)
+
+prune_cache() (
+    buildah rmi --prune >/dev/null
+    cd "$oci"
+    image_files | xargs touch
+    find blobs -type f -mmin +60 -delete
 )
 
 load() {
     node_ctr "$1" content ls --quiet | tr : / | sed 's|^|blobs/|' >"$work/node-$1.blobs"
-    image_files | grep -vxFf "$work/node-$1.blobs" | tar -C "$oci" -cT - | node_ctr "$1" images import -
+    image_files | grep -vxFf "$work/node-$1.blobs" | tar -c -C "$work" index.json -C "$oci" -T - |
+        node_ctr "$1" images import -
     # An image that has lost its tag keeps a name of the form sha256:ID, and with it its layers.
     node_ctr "$1" images ls | awk '$1 ~ /^sha256:/ { id[$3] = $1; next } { tagged[$3] }
         END { for (digest in id) if (!(digest in tagged)) print id[digest] }' |
         while read -r name; do node_ctr "$1" images rm "$name"; done
 }
 
-prune_cache() (
-    buildah rmi --prune
-    cd "$oci"
-    image_files | xargs touch
-    find blobs -type f -mmin +60 -delete
-)
-
 mkdir -p "$cache" "$work/build/out"
-exec 9>"$cache/lock"
+exec 8>"$work/lock" 9>"$cache/lock"
+flock 8
 flock 9
 export CONTAINERS_STORAGE_CONF=$work/storage.conf
 printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$cache/storage" "$work/run" >"$CONTAINERS_STORAGE_CONF"
@@ -82,10 +85,11 @@ buildah rm --all
 strip_programs
 build_base
 build
+prune_cache
+flock --unlock 9
 loads=()
 for n in "${nodes[@]}"; do
     load "$n" &
     loads+=($!)
 done
 for pid in "${loads[@]}"; do wait "$pid"; done
-prune_cache

@@ -224,7 +224,6 @@ reconcile_kubernetes() {
         write_state || is_complete=
     fi
     [ "${#jobs[@]}" != 0 ] || return 0
-    recovery_report >>"$notes"
     check_jobs && [ -n "$is_complete" ] && check_key && check_backups && check_pools
 }
 
@@ -249,6 +248,8 @@ run_round() {
 jobs=() last_message='' failures=0
 while true; do
     if run_round; then outcome="done"; elif grep -qz '^failed: ' "$reasons"; then outcome=failed; else outcome=working; fi
+    # Only a Job's last message has the report, which would otherwise be printed with every change.
+    [ "${#jobs[@]}" = 0 ] || [ "$outcome" = working ] || recovery_report >>"$notes"
     message=$({ reason_texts && cat "$notes"; } | awk '$0 == "" || !seen[$0]++')
     [ "$outcome" != "done" ] || message="the fleet is ready${message:+$'\n'$message}"
     : "${message:=working}"

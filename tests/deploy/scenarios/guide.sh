@@ -277,7 +277,11 @@ stage_client() {
 stage_delete() {
     # An agent may report a gap only some time after its start.
     check_audit_log
-    kubectl delete namespace reeve
+    kubectl delete namespace reeve --wait=false
+    k wait --for delete pods --all --timeout 2m
+    # Kubernetes looks at the namespace again when it changes, or else after half of the pods' grace period.
+    kubectl annotate namespace reeve emptied=yes || true
+    kubectl wait --for delete namespace/reeve --timeout 2m
     create_namespace
     create_fleet_secret
     refused "set recovery: 1"

@@ -75,7 +75,9 @@ fn an_archive_is_used_to_its_real_end_even_if_the_registry_backup_is_out_of_date
 
 #[test]
 fn a_lost_group_goes_to_its_own_target_or_else_to_the_first_free_one() {
-    let (_, mut forecast) = adopt(&archiving(), &inventory(MOVED, &[("gone.7.0", 1)]), Vec::new());
+    let world = archiving();
+    let found = inventory(MOVED, &[("vn-1.1.0", world.now + HOUR), ("gone.7.0", 1)]);
+    let (_, mut forecast) = adopt(&world, &found, Vec::new());
     assert!(["vn-1", "gone"].into_iter().all(|used| forecast.used_names.contains(&name(used))));
     assert_eq!(forecast.target_of(&name("vn-1")), &forecast.new_group);
     for (targets, expected) in [

@@ -369,9 +369,16 @@ pub fn get<'a>(state: &'a State, group: &Name) -> Result<&'a Evacuation, Refusal
     found.ok_or_else(|| Refusal::OperationNotFound(format!("that drains or recovers group {group}")))
 }
 
-/// Whether a group is retired: the group is fenced, it holds no tenant, and its recovery has ended. Nothing depends on
-/// the servers of a retired group, so they raise no alerts.
+/// Whether a group is retired: the group is fenced, it holds no tenant, and no recovery of it is under way. Its servers
+/// raise no alerts. Use this only for reporting: the group's WAL archive may still have data that no recovery has read.
 pub fn is_retired(state: &State, group: &Name) -> bool {
+    state.group(group).is_ok_and(|found| found.fenced)
+        && state.databases_in(group) == 0
+        && open(state, group).is_none_or(|evacuation| !matches!(evacuation.plan, Plan::Recover(_)))
+}
+
+/// Whether a group is fenced, it holds no tenant, and its recovery has ended.
+pub fn is_recovered(state: &State, group: &Name) -> bool {
     let is_ended_recovery =
         |evacuation: &Evacuation| matches!(evacuation.plan, Plan::Recover(_)) && evacuation.ended.is_some();
     state.group(group).is_ok_and(|found| found.fenced)

@@ -175,7 +175,7 @@ fn next_archive(
         state.was_restored()
             && group.name != *lost
             && group.region == target.region
-            && !evacuation::is_retired(state, &group.name)
+            && !evacuation::is_recovered(state, &group.name)
     });
     let others = others.filter_map(|group| untried(&group.name)).filter(is_unread);
     // If the target of an earlier recovery is lost too, the tenant's rows are still those of the group lost first.

@@ -171,10 +171,10 @@ pub(super) fn mark_kept(evacuation: &mut Evacuation) {
 }
 
 /// Drops the evacuations when the registry is restored, because they may have gone on after its backup. The recovery
-/// of a retired group stays, so that the group is not taken for newly lost.
+/// of a recovered group stays, so that the group is not taken for newly lost.
 pub(crate) fn registry_restored(state: &mut State) {
     for (group, mut recovery) in state.evacuations.clone() {
-        if !evacuation::is_retired(state, &group) {
+        if !evacuation::is_recovered(state, &group) {
             state.evacuations.remove(&group);
             continue;
         }
@@ -280,11 +280,11 @@ pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
         && !super::leftovers::is_on(state, id, group)
 }
 
-/// Whether an unknown database can be left out of the alert for a retired group (a lost group whose recovery is
+/// Whether an unknown database can be left out of the alert for a recovered group (a lost group whose recovery is
 /// complete). That group's agent is gone and cannot close its findings, so this function checks the recovery's listing
 /// instead.
 fn is_settled(state: &State, group: &Name, id: &TenantId, now: Stamp) -> bool {
-    let recovery = state.evacuations.get(group).filter(|_| evacuation::is_retired(state, group));
+    let recovery = state.evacuations.get(group).filter(|_| evacuation::is_recovered(state, group));
     recovery.is_some_and(|recovery| {
         match recovery.listing.as_ref().and_then(|listing| listing.unknown.get(id)) {
             _ if now.millis_since(recovery.started) >= ALERT_MS => true,

@@ -126,7 +126,7 @@ pub enum Obstacle {
 
 /// Builds the forecast from a State that has [adopted](recovery_store::adopt) the store.
 pub fn of(state: &State, store: &Store, inventory: &Inventory, saved: Stamp, notes: Vec<Note>) -> Forecast {
-    let groups = state.groups.values().filter(|group| !evacuation::is_retired(state, &group.name));
+    let groups = state.groups.values().filter(|group| !evacuation::is_recovered(state, &group.name));
     let groups = groups.map(|group| of_group(state, group, &store.name, inventory));
     let mut groups: Vec<GroupForecast> = groups.collect();
     groups.sort_by_key(|group| {

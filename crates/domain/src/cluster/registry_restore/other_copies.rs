@@ -31,7 +31,7 @@ pub fn places<'a>(state: &'a State, store: &Store, url: &str, s3: Option<&S3>) -
 pub fn is_ahead(state: &State, store: &Store, other: Holdings, given: Holdings) -> bool {
     let has_newer_wal = |folder: &String| {
         let at = recovery_store::reference(&store.name, folder);
-        at.is_some_and(|at| !evacuation::is_retired(state, &at.group) && is_wal_ahead(&at, other, given))
+        at.is_some_and(|at| !evacuation::is_recovered(state, &at.group) && is_wal_ahead(&at, other, given))
     };
     other.inventory.archives.keys().any(has_newer_wal)
         || state.tenants.keys().any(|id| other.newest_backup(state, id) > given.newest_backup(state, id))

@@ -15,6 +15,7 @@ use reeve_domain::monitoring::indexes::InvalidIndexes;
 use reeve_domain::monitoring::notification::{Item, text};
 use reeve_domain::monitoring::receiver::{MarkDelivered, Receiver, was_accepted};
 use reeve_domain::monitoring::sequences::{Check, Usage};
+use reeve_domain::relocation::evacuation::is_recovered;
 use reeve_domain::stream::cdc::command::Action;
 use reeve_domain::tenant::adoption::LeftDatabase;
 use reeve_domain::tenant::counts::TenantCounts;
@@ -455,6 +456,29 @@ fn the_incidents_of_a_revoked_agent_without_tenants_are_closed() {
         leader.world.propose(Command::RevokePrincipal { principal }).outcome.unwrap();
         leader.wait();
         assert_eq!(leader.only_incident().ending, Some(Ending::AgentRevoked), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_fenced_group_is_retired_without_a_recovery_once_it_is_empty() {
+    let group = name("eu-1");
+    let is_in_use =
+        |leader: &Leader| alert_rules::groups_in_use(&leader.world.state).any(|one| one.name == group);
+    for kind in [Kind::AgentSilent, Kind::RestartPending] {
+        let mut leader = Leader { failing: vec!["eu-1"], ..Leader::new(kind) };
+        report(&mut leader.world, kind, "eu-1", &[1]);
+        leader.world.propose(Command::FenceGroup { group: group.clone() }).outcome.unwrap();
+        leader.wait();
+        assert!(is_in_use(&leader) && leader.only_incident().is_open(), "{kind:?}");
+
+        leader.world.state.placed.get_mut(&group).unwrap().clear();
+        leader.wait();
+        assert_eq!(leader.only_incident().ending, Some(Ending::GroupRetired), "{kind:?}");
+        assert!(!is_in_use(&leader));
+        assert!(!is_recovered(&leader.world.state, &group), "a recovery must still read its archive");
+
+        leader.world.propose(Command::UnfenceGroup { group: group.clone() }).outcome.unwrap();
+        assert!(is_in_use(&leader));
     }
 }
 

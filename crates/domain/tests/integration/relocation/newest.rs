@@ -308,7 +308,7 @@ fn groups_that_an_earlier_recovery_emptied_stay_retired_and_are_not_replayed_aga
     }
     world.state.cluster.id = "recovered once".to_owned();
     world.state = merged(&world.state, Vec::new()).0;
-    assert!(["vn-1", "vn-2"].iter().all(|group| evacuation::is_retired(&world.state, &name(group))));
+    assert!(["vn-1", "vn-2"].iter().all(|group| evacuation::is_recovered(&world.state, &name(group))));
 
     // vn-3 is lost before its first base backup.
     world.propose(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();

@@ -58,6 +58,7 @@ pub const VERBS: &[Verb] = &[
     verb("status", Reads, BASIC),
     verb("apply", Destroys, BASIC).reason().accepts(&[
         Kind::ObjectsRemoved,
+        Kind::WiderAccess,
         Kind::ClaimsRemoved,
         Kind::DataLoss,
         Kind::BackupLoss,

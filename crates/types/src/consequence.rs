@@ -49,6 +49,7 @@ kinds! {
     RowsRemain: "rows_remain", "keep-copies", "An erased tenant's rows stay in a place that Reeve cannot erase with it";
     ClaimsRemoved: "claims_removed", "remove-claims", "Domains, headers or subjects no longer select their tenant";
     ObjectsRemoved: "objects_removed", "prune", "Policies, webhooks, streams, receivers or allowed hosts that the files lack are removed";
+    WiderAccess: "wider_access", "allow-wider-access", "More data may leave the fleet, or a limit on who may connect or where data is kept is loosened";
     AuditLeavesRegion: "audit_leaves_region", "allow-other-region", "PostgreSQL's audit records are stored outside their region";
     NoPitr: "no_pitr", "allow-no-pitr", "A tenant loses point-in-time recovery";
     OlderSchema: "older_schema", "keep-version", "A tenant gets an older schema version than its services may need";
@@ -87,7 +88,7 @@ impl Kind {
             | AuditLeavesRegion | OlderSchema | ReusedIds | MajorUpgrade | UnknownTimeZone | SlotLoss
             | SameDisk | UnusableStore | Offline | OldLoginInUse | OtherSettings | QuotaReached
             | QuorumAtRisk | Lockout | Unencrypted | PlainText | CurrentUser | SharedValues
-            | ObjectsRemoved => false,
+            | ObjectsRemoved | WiderAccess => false,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use lettre::message::{Mailbox, Mailboxes};
 use reeve_convert::BadField;
-use reeve_domain::monitoring::receiver::{MailTls, Target};
+use reeve_domain::monitoring::receiver::{MailTls, Receiver, Target};
 use reeve_domain::stream::allowed_hosts::{Destination, URL_BYTES_MAX};
 use reeve_domain::values::Name;
 use reeve_proto::v1::CreateReceiverRequest;
@@ -62,6 +62,71 @@ pub(crate) fn endpoint(wire: &CreateReceiverRequest) -> Result<Endpoint, BadFiel
     };
     let endpoint = Endpoint { target, secret, ca_pem };
     check_fit(wire, &endpoint).map(|()| endpoint)
+}
+
+/// A stored receiver's hidden values, by the request's fields. Empty if it lacks one.
+pub(crate) fn hidden_values(receiver: &Receiver, secret: &Secret) -> [(&'static str, Zeroizing<String>); 6] {
+    // A mail server's URL is stored in the target.
+    let url = match &receiver.target {
+        Target::Email { tls, .. } => {
+            let query = match tls {
+                MailTls::Implicit => "",
+                MailTls::StartTls => "?tls=required",
+                MailTls::None => "?tls=none",
+            };
+            Zeroizing::new(format!("{}{query}", receiver.target.origin()))
+        }
+        _ => secret.url.clone(),
+    };
+    [
+        ("secret_url", url),
+        ("secret_user", secret.user.clone()),
+        ("password", secret.password.clone()),
+        ("bearer_token", secret.bearer_token.clone()),
+        ("routing_key", secret.routing_key.clone()),
+        ("ca_pem", Zeroizing::new(receiver.ca_pem.clone())),
+    ]
+}
+
+/// Like [`endpoint`], with the stored values of the request's `keep_fields`.
+pub(crate) fn endpoint_keeping(
+    wire: &CreateReceiverRequest,
+    old: &Receiver,
+    secret: &Secret,
+) -> Result<Endpoint, BadField> {
+    let (mut whole, stored) = (wire.clone(), hidden_values(old, secret));
+    for field in &wire.keep_fields {
+        let given = [
+            &mut whole.secret_url,
+            &mut whole.secret_user,
+            &mut whole.password,
+            &mut whole.bearer_token,
+            &mut whole.routing_key,
+            &mut whole.ca_pem,
+        ];
+        let mut both = stored.iter().zip(given);
+        match both
+            .find(|((name, value), given)| *name == field.as_str() && !value.is_empty() && given.is_empty())
+        {
+            Some(((_, value), given)) => given.push_str(value),
+            None => {
+                let why = "may name only fields that the receiver has stored, and that the request omits";
+                return Err(BadField::new("keep_fields", why));
+            }
+        }
+    }
+    let new = endpoint(&whole)?;
+    // Otherwise a caller could read a stored secret by sending it to a server of their own.
+    let is_same_server = match (&old.target, &new.target) {
+        (Target::Email { tls: was, .. }, Target::Email { tls: is, .. }) => {
+            was == is && old.target.origin() == new.target.origin()
+        }
+        (was, is) => was == is,
+    };
+    if !is_same_server {
+        return Err(bad_url("another kind or server needs the values of all secrets"));
+    }
+    Ok(new)
 }
 
 /// Refuses a field that would be ignored, and asks for one that is missing.

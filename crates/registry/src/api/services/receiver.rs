@@ -34,10 +34,10 @@ pub(super) async fn create(
     wire: v1::CreateReceiverRequest,
 ) -> Result<v1::CreateReceiverResponse, Status> {
     let key = ctx.key(call, &wire)?;
-    let (mut order, secret) = order(ctx, &wire)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let grant = super::alert::check(&state, call)?;
     check_access(&grant)?;
+    let (mut order, secret) = order(ctx, &state, &wire)?;
     let is_admin = role::allows(grant.principal().role, Action::ChangeCluster);
     let permit = grant.permit(&state, None)?;
     let to = order.target.destination().map_err(|why| BadField::new("secret_url", why))?;
@@ -61,7 +61,8 @@ pub(super) async fn create(
     }
     let after = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?.state;
     let new = find(&after, &name)?;
-    let mut receiver = convert::receiver(&after, new);
+    let mut receiver =
+        v1::Receiver { stored_fields: stored_fields(new, &secret), ..convert::receiver(&after, new) };
     let mut changed_fields = Vec::new();
     if wire.validate_only {
         receiver.last_delivery_time = None;
@@ -80,19 +81,14 @@ pub(super) async fn create(
 }
 
 fn hidden_changes((old, had): (&Receiver, &Secret), (new, has): (&Receiver, &Secret)) -> Vec<String> {
-    // A mail server's URL is stored in the target.
-    let url = |receiver: &Receiver, secret: &Secret| match &receiver.target {
-        Target::Email { host, port, tls, .. } => zeroize::Zeroizing::new(format!("{host}:{port} {tls:?}")),
-        _ => secret.url.clone(),
-    };
-    changed_fields::of(&[
-        ("secret_url", url(old, had).as_bytes(), url(new, has).as_bytes()),
-        ("secret_user", had.user.as_bytes(), has.user.as_bytes()),
-        ("password", had.password.as_bytes(), has.password.as_bytes()),
-        ("bearer_token", had.bearer_token.as_bytes(), has.bearer_token.as_bytes()),
-        ("routing_key", had.routing_key.as_bytes(), has.routing_key.as_bytes()),
-        ("ca_pem", old.ca_pem.as_bytes(), new.ca_pem.as_bytes()),
-    ])
+    let (had, has) = (parse_receiver::hidden_values(old, had), parse_receiver::hidden_values(new, has));
+    let both = had.iter().zip(&has).map(|((name, was), (_, is))| (*name, was.as_bytes(), is.as_bytes()));
+    changed_fields::of(&both.collect::<Vec<_>>())
+}
+
+fn stored_fields(receiver: &Receiver, secret: &Secret) -> Vec<String> {
+    let values = parse_receiver::hidden_values(receiver, secret).into_iter();
+    values.filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Only a caller who sees every tenant may add a receiver.
@@ -113,7 +109,11 @@ pub(super) async fn list(
     let reading = ctx.read(call, level).await?;
     super::alert::check(&reading.state, call)?;
     let settings = &ctx.node.alerts;
-    let receivers = all(&reading.state, settings).into_iter().map(|one| shown(&reading.state, settings, one));
+    let receivers = all(&reading.state, settings).into_iter().map(|one| {
+        let stored =
+            one.map(|one| stored_fields(one, &Secret::open(&ctx.node.authority, one).unwrap_or_default()));
+        v1::Receiver { stored_fields: stored.unwrap_or_default(), ..shown(&reading.state, settings, one) }
+    });
     let receivers = receivers.collect();
     Ok(v1::ListReceiversResponse { receivers, freshness: Some(reading.freshness) })
 }
@@ -180,7 +180,11 @@ pub(super) async fn test(
     Ok(v1::TestReceiverResponse { results: results.collect() })
 }
 
-fn order(ctx: &HandlerContext, wire: &v1::CreateReceiverRequest) -> Result<(Create, Secret), Status> {
+fn order(
+    ctx: &HandlerContext,
+    state: &State,
+    wire: &v1::CreateReceiverRequest,
+) -> Result<(Create, Secret), Status> {
     let given_name = parse_receiver::name(&wire.name)?;
     let labels = convert::labels_from_wire("labels", &wire.labels)?;
     let min_severity = match v1::alert::Severity::try_from(wire.min_severity) {
@@ -188,7 +192,16 @@ fn order(ctx: &HandlerContext, wire: &v1::CreateReceiverRequest) -> Result<(Crea
         Ok(v1::alert::Severity::Critical) => Severity::Critical,
         Err(_) => return Err(BadField::new("min_severity", "must be warning or critical").into()),
     };
-    let parse_receiver::Endpoint { target, secret, ca_pem } = parse_receiver::endpoint(wire)?;
+    let parse_receiver::Endpoint { target, secret, ca_pem } = match &given_name {
+        _ if wire.keep_fields.is_empty() => parse_receiver::endpoint(wire)?,
+        Some(name) if wire.replace => {
+            let old = find(state, name)?;
+            let stored =
+                Secret::open(&ctx.node.authority, old).map_err(|why| BadField::new("keep_fields", why))?;
+            parse_receiver::endpoint_keeping(wire, old, &stored)?
+        }
+        _ => return Err(BadField::new("keep_fields", "needs a name and replace").into()),
+    };
     let name = given_name.map_or_else(|| parse::name("name", target.kind()), Ok)?;
     let sealed = secret.seal(&ctx.node.authority, &name).map_err(super::webhook::sealed)?;
     let order = Create {

@@ -198,6 +198,7 @@ impl Add {
             hide_tenant_slugs: self.hide_tenant_slugs,
             ca_pem,
             replace: self.replace,
+            keep_fields: Vec::new(),
             validate_only: self.trial.dry_run,
         })
     }

@@ -222,6 +222,10 @@ impl Receiver {
             ca_pem: hidden::text(self.ca_pem.as_ref()),
             replace,
             validate_only,
+            keep_fields: (self.secrets().into_iter())
+                .filter(|(_, secret)| secret.is_some_and(|secret| secret.value().is_none()))
+                .map(|(field, _)| field.to_owned())
+                .collect(),
         }
     }
 }

@@ -109,6 +109,35 @@ async fn a_receiver_is_stored_only_after_it_accepted_a_test_and_its_secret_is_ne
 }
 
 #[tokio::test]
+async fn a_replaced_receiver_keeps_its_secrets_only_for_the_same_server() {
+    let (world, endpoint, other) =
+        (TestNode::founded().await, Endpoint::start().await, Endpoint::start().await);
+    let admin = world.channel_as(ADMIN);
+    add(&admin, endpoint.receiver("team")).await.unwrap();
+    let keeping = |secret_url: &str, fields: &[&str]| v1::CreateReceiverRequest {
+        secret_url: secret_url.to_owned(),
+        bearer_token: String::new(),
+        hide_tenant_slugs: true,
+        replace: true,
+        keep_fields: fields.iter().map(ToString::to_string).collect(),
+        ..endpoint.receiver("team")
+    };
+    add(&admin, keeping("", &["secret_url", "bearer_token"])).await.unwrap();
+    let listed = list(&admin).await.remove(0);
+    assert!(listed.hide_tenant_slugs);
+    assert_eq!(listed.stored_fields, ["secret_url", "bearer_token"]);
+    for (request, expected) in [
+        (keeping(&other.url, &["bearer_token"]), "another kind or server"),
+        (keeping(&endpoint.url, &["password"]), "may name only"),
+        (keeping(&endpoint.url, &["secret_url"]), "may name only"),
+    ] {
+        let refused = add(&admin, request).await.unwrap_err();
+        assert!(refused.message().contains(expected), "{refused}");
+    }
+    assert_eq!(other.requests(), 0);
+}
+
+#[tokio::test]
 async fn the_list_shows_what_a_test_found_and_what_waits() {
     let (world, endpoint) = (TestNode::founded().await, Endpoint::start().await);
     let admin = world.channel_as(ADMIN);

@@ -7,6 +7,7 @@ use reeve_domain::backup::verify::Load;
 use reeve_domain::backup::{
     Backup, Catalog, Failure, Kind, Policy, Status, Store, deleted, policy, schedule,
 };
+use reeve_domain::relocation::former_slugs;
 use reeve_domain::schema::migration::versions;
 use reeve_domain::{BackupId, Stamp, State, TenantId};
 
@@ -176,6 +177,29 @@ fn backup(
         drill_time: drilled.map(time::timestamp),
         load_failure_time: load_failed.map(time::timestamp),
     }
+}
+
+/// The tenants that can be undeleted or reclaimed, of those that the caller `sees`.
+pub fn recoverable(state: &State, sees: &dyn Fn(&TenantId) -> bool) -> Vec<v1::RecoverableTenant> {
+    let mut found = Vec::new();
+    for (id, catalog) in &state.backups {
+        if let Some(gone) = deleted::get(state, id).filter(|_| catalog.latest().is_some() && sees(id)) {
+            found.push(v1::RecoverableTenant {
+                tenant_id: id.to_string(),
+                slug: gone.profile.slug.to_string(),
+                claims: gone.profile.claims.iter().map(crate::claim).collect(),
+                deleted: true,
+            });
+        }
+    }
+    for id in former_slugs::reclaimable(state).into_iter().filter(|id| sees(id)) {
+        found.extend(former_slugs::of(state, id).map(|slug| v1::RecoverableTenant {
+            tenant_id: id.to_string(),
+            slug: slug.to_string(),
+            ..Default::default()
+        }));
+    }
+    found
 }
 
 /// Summarizes a tenant's backups. The tenant may have been deleted.

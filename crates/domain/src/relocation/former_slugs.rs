@@ -72,6 +72,12 @@ pub fn undelete_warnings(state: &State, slug: &Slug) -> Vec<String> {
 
 /// Describes the first few reclaimable databases whose recorded slug is `slug`.
 fn named(state: &State, slug: Option<&Slug>, describe: impl Fn(&TenantId) -> String) -> Vec<String> {
+    let ids = reclaimable(state).into_iter().filter(|id| of(state, id).as_ref() == slug);
+    ids.take(NAMED_MAX).map(describe).collect()
+}
+
+/// The unknown databases that can become tenants again.
+pub fn reclaimable(state: &State) -> BTreeSet<&TenantId> {
     let listings = state.evacuations.values().filter_map(|evacuation| evacuation.listing.as_ref());
     let mut ids: BTreeSet<&TenantId> = listings.flat_map(|listing| listing.unknown.keys()).collect();
     ids.extend(orphans(state).map(|(id, _)| id));
@@ -80,7 +86,6 @@ fn named(state: &State, slug: Option<&Slug>, describe: impl Fn(&TenantId) -> Str
             && state.tenant(id).is_err()
             && !state.tombstones.contains_key(*id)
             && !places(state, id).is_empty()
-            && of(state, id).as_ref() == slug
     });
-    ids.into_iter().take(NAMED_MAX).map(describe).collect()
+    ids
 }

@@ -355,7 +355,7 @@ impl HandlerContext {
     pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
-        mut permit: Permit,
+        permit: Permit,
         intent: Intent,
         validate_only: bool,
     ) -> Result<ProposalOutcome, Status> {
@@ -363,8 +363,19 @@ impl HandlerContext {
             return self.propose(call, permit, intent).await;
         }
         let reading = self.read(call, ReadConsistency::Linearizable).await?;
+        self.dry_run_on(&reading.state, call, permit, intent).await
+    }
+
+    /// Applies a command to a copy of `before`, and adds its consequences to the call's review.
+    pub(super) async fn dry_run_on(
+        &self,
+        before: &State,
+        call: &AdmittedCall,
+        mut permit: Permit,
+        intent: Intent,
+    ) -> Result<ProposalOutcome, Status> {
         // A dry run says whether the change needs an approval, but does not request one.
-        let need = permit.check_intent(&reading.state, call.rpc, &intent)?;
+        let need = permit.check_intent(before, call.rpc, &intent)?;
         if call.approval.is_some() {
             self.check_policies(call, &mut permit.clone(), &intent).await?;
         }
@@ -372,7 +383,7 @@ impl HandlerContext {
             approval_policy: need.map(|need| need.policy.to_string()).unwrap_or_default(),
             ..v1::Review::new(intent.consequences(), &call.accepted)
         };
-        let (state, applied) = policy::dry_run(permit, intent, &reading.state);
+        let (state, applied) = policy::dry_run(permit, intent, before);
         let answer = applied.outcome.map_err(|refusal| refused(call, &refusal, &state))?;
         call.review.add(review);
         let published = PublishedState { state, applied_index: 0 };

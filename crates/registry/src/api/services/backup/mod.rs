@@ -230,7 +230,12 @@ impl BackupService for BackupHandler {
             live.filter(|id| grant.can_see_id(id)).take(page.size + 1).collect();
         ids.extend(with_backups.filter(|id| grant.can_see_id(id)).take(page.size + 1));
         let (shown, next_page_token) = page.cut(ids.into_iter(), ToString::to_string);
+        let sees = |id: &TenantId| grant.can_see_id(id);
         Ok(Response::new(v1::ListSummariesResponse {
+            recoverable: match wire.with_recoverable {
+                true => convert::backup::recoverable(state, &sees),
+                false => Vec::new(),
+            },
             summaries: shown.into_iter().map(|id| convert::backup::summary(state, id, now)).collect(),
             next_page_token,
             freshness: Some(reading.freshness),

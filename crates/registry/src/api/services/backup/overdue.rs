@@ -35,6 +35,7 @@ pub(super) async fn list(
         let summaries = shown.into_iter().map(|id| convert::backup::summary(state, id, now));
         Ok(v1::ListSummariesResponse {
             summaries: summaries.collect(),
+            recoverable: Vec::new(),
             next_page_token,
             freshness: Some(reading.freshness),
         })

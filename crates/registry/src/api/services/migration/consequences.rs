@@ -65,7 +65,31 @@ pub(super) async fn find(
     command: &MigrationCommand,
     validate_only: bool,
 ) -> Result<Option<Consequences>, Status> {
-    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    let state = State::clone(&ctx.read(call, ReadConsistency::Linearizable).await?.state);
+    let purpose = if validate_only { Purpose::DryRun } else { Purpose::Order };
+    find_in(state, ctx, call, command, purpose).await
+}
+
+/// What the consequences are wanted for. It decides about an unchecked tenant whose migration will check it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Such a tenant is no reason for a refusal.
+    Order,
+    /// It is listed, and needs no acceptance.
+    DryRun,
+    /// It needs acceptance, because the caller must know before it pushes the files.
+    BeforePush,
+}
+
+/// Like [`find`], in a State that need not be the current one.
+pub(super) async fn find_in(
+    state: State,
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    command: &MigrationCommand,
+    purpose: Purpose,
+) -> Result<Option<Consequences>, Status> {
+    let validate_only = purpose != Purpose::Order;
     let (is_enforced, is_accepted) = (data_loss::is_enforced(&state), call.accepts(Kind::DataLoss));
     let stopped = validate_only.then(|| data_loss::of_stopped(&state, command)).flatten();
     let planned = command.clone();
@@ -76,12 +100,12 @@ pub(super) async fn find(
         Risk::Known(consequence) => vec![consequence],
         // No answer could change the result of a call that accepts the loss.
         Risk::Drops(plan, statements) if !is_enforced || (is_accepted && !validate_only) => {
-            describe(&plan, &statements, &[], true)
+            describe(&plan, &statements, &[], Purpose::DryRun)
         }
         Risk::Drops(..) if !ctx.node.consensus.is_leader() => return Ok(None),
         Risk::Drops(plan, statements) => {
             let answers = ask(ctx, call, &plan, &statements).await;
-            describe(&plan, &statements, &answers, validate_only)
+            describe(&plan, &statements, &answers, purpose)
         }
     };
     let consequences = stopped.into_iter().chain(found).collect();
@@ -193,12 +217,11 @@ fn questions(plan: &Plan, statements: &Statements) -> Vec<(Name, v1::DataLossQue
     all
 }
 
-/// An unchecked tenant whose migration will check it is no reason for a refusal, so only `lists_all` includes it.
 fn describe(
     plan: &Plan,
     statements: &Statements,
     answers: &[v1::DataLossAnswer],
-    lists_all: bool,
+    purpose: Purpose,
 ) -> Vec<Consequence> {
     let mut later: Vec<&Pending> = Vec::new();
     let (mut with_values, mut unchecked): (Vec<&Pending>, Vec<&Pending>) = (Vec::new(), Vec::new());
@@ -206,7 +229,9 @@ fn describe(
         match answers.iter().find_map(|answer| answer.has_values.get(one.tenant.as_str())) {
             Some(true) => with_values.push(one),
             Some(false) => {}
-            None if plan.is_protected(one) => later.extend(lists_all.then_some(one)),
+            None if purpose != Purpose::BeforePush && plan.is_protected(one) => {
+                later.extend((purpose == Purpose::DryRun).then_some(one));
+            }
             None => unchecked.push(one),
         }
     }

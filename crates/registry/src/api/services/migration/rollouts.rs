@@ -15,9 +15,9 @@ use reeve_domain::schema::migration::migrate::half_applied_advice;
 use reeve_domain::schema::migration::plan::Decision;
 use reeve_domain::schema::migration::rollout::{self, Action, Budget, Canary, Rollout, Selection, Stage};
 use reeve_domain::values::Name;
-use reeve_domain::{Answer, State, Tenant};
-use reeve_proto::v1;
+use reeve_domain::{Answer, Command, State, Tenant};
 use reeve_proto::v1::manage_rollout_request::Action as WireAction;
+use reeve_proto::{Rpc, v1};
 use tonic::Status;
 
 use super::{consequences, watch};
@@ -47,7 +47,51 @@ pub(super) async fn start(
     let key = ctx.key(call, &wire)?;
     let command = parse_start(ctx, call, &wire).await?;
     let command = MigrationCommand::StartRollout(Box::new(command));
-    propose(ctx, call, command, wire.soak.is_some(), key, wire.validate_only).await
+    match &wire.after_push {
+        None => propose(ctx, call, command, wire.soak.is_some(), key, wire.validate_only).await,
+        Some(push) if wire.validate_only && push.channel == wire.channel => {
+            Box::pin(check_after_push(ctx, call, command, convert::push_from_wire(push)?, key)).await
+        }
+        Some(_) => Err(BadField::new("after_push", "needs validate_only, and the same channel").into()),
+    }
+}
+
+/// The dry run of a rollout whose files are not pushed yet. Returns `None` if the call must be forwarded to the leader.
+async fn check_after_push(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    command: MigrationCommand,
+    push: schema::Push,
+    key: Key,
+) -> Result<Option<v1::Rollout>, Status> {
+    let mut state = State::clone(&ctx.read(call, ReadConsistency::Linearizable).await?.state);
+    let permit = policy::decide(&state, &call.caller, call.action(), None)?;
+    // The answer says which columns hold values, so the caller must be able to push such files.
+    let mut pusher = policy::decide(&state, &call.caller, policy::action(Rpc::SchemaPushSchema), None)?;
+    let abort = rollout::open(&state, &push.channel).map(|open| {
+        Command::Migration(MigrationCommand::ManageRollout(rollout::Manage {
+            rollout: open.id.to_string(),
+            action: Action::Abort,
+            reason: String::new(),
+            accept_data_loss: false,
+        }))
+    });
+    let push = Command::PushSchema(push);
+    pusher.check_intent(&state, Rpc::SchemaPushSchema, &policy::Intent::new(push.clone()))?;
+    for earlier in abort.into_iter().chain([push]) {
+        let (after, applied) = policy::dry_run(pusher.clone(), policy::Intent::new(earlier), &state);
+        applied.outcome.map_err(|refusal| convert::refusal(&refusal))?;
+        state = after;
+    }
+    let purpose = consequences::Purpose::BeforePush;
+    let Some(found) = consequences::find_in(state.clone(), ctx, call, &command, purpose).await? else {
+        return Ok(None);
+    };
+    let answered = ctx.dry_run_on(&state, call, permit, found.intent(command, key)).await?;
+    let Answer::Rollout(id) = &answered.answer else {
+        return Err(status::unexpected_answer("a rollout"));
+    };
+    detailed(ctx, call, &answered.state, id.as_str()).await.map(Some)
 }
 
 pub(super) async fn parse_start(

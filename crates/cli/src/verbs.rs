@@ -59,6 +59,7 @@ pub const VERBS: &[Verb] = &[
     verb("apply", Destroys, BASIC).reason().accepts(&[
         Kind::ObjectsRemoved,
         Kind::WiderAccess,
+        Kind::NoPitr,
         Kind::ClaimsRemoved,
         Kind::DataLoss,
         Kind::BackupLoss,

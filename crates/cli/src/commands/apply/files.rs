@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_saphyr::Spanned;
+use serde_saphyr::{Spanned, UserMessageFormatter};
 
 use super::Problems;
 use super::section::Section;
@@ -55,7 +55,9 @@ impl Source {
             Ok(documents) => Some(documents),
             Err(error) => {
                 let (line, column) = error.location().map_or((1, 1), |at| (at.line(), at.column()));
-                let message = error.to_string().replace(&format!(" at line {line}, column {column}"), "");
+                let message = error
+                    .render_with_formatter(&UserMessageFormatter)
+                    .replace(&format!(" at line {line}, column {column}"), "");
                 problems.add(self.at(line), message);
                 None
             }

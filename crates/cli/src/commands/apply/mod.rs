@@ -14,6 +14,7 @@ mod kind;
 mod kinds;
 mod plan;
 mod report;
+mod risks;
 mod run;
 mod schema;
 mod section;
@@ -70,6 +71,7 @@ pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
     // The files' own mistakes are worth reporting even if a check could not run.
     std::mem::take(&mut plan.problems).refuse(&name)?;
     checked?;
+    plan.consequences.extend(risks::of(&plan.steps));
     session.check_consequences(&plan.consequences, true)?;
     let mut report = Report::of(&plan, args.trial.dry_run);
     if args.trial.dry_run {

@@ -28,6 +28,7 @@ pub(super) struct Plan {
     pub listed: usize,
     /// The fleet's backup policy after the plan. A tenant's own policy takes its omitted fields from it.
     pub backup_policy: Policy,
+    pub former_backup_policy: Policy,
     stage: usize,
     /// By the key of each kind that was read: its objects' names, and whether each exists already.
     exists: BTreeMap<&'static str, BTreeMap<String, bool>>,

@@ -2,7 +2,7 @@
 
 use reeve_client::v1::ErrorReason;
 
-use super::plan::{Plan, Step};
+use super::plan::{Action, Plan, Step};
 use super::report::Report;
 use crate::commands::tenant::apply::{AGAIN, AT_ONCE, is_about_row};
 use crate::driver::{Driver, Event};
@@ -36,6 +36,9 @@ pub(super) async fn check(session: &Session, plan: &mut Plan, dry_run: bool) -> 
             (Err(failure), _) if dry_run && failure.reason == Some(ErrorReason::PermissionDenied) => {
                 step.not_checked
                     .push("the registry's checks, because you may not make this change".to_owned());
+            }
+            (Err(failure), _) if is_outdated(step, &failure) => {
+                return Err(outdated(failure).doing("nothing was changed").fix(AGAIN));
             }
             (Err(failure), Some(position)) if is_about_row(&failure) => {
                 plan.problems.add(position.clone(), format!("{}: {}", step.subject(), one_line(&failure)));
@@ -72,6 +75,10 @@ async fn stages(session: &Session, steps: &[Step], report: &mut Report) -> Resul
             let Event::Ended(job, result) = event else {
                 return Ok(());
             };
+            let result =
+                result.map_err(
+                    |failure| if is_outdated(&stage[job], &failure) { outdated(failure) } else { failure },
+                );
             let outcome = report.record(before + job, result.as_ref().err().map(one_line));
             session.print_note(&format!("[{}/{}] {outcome}", before + progress.ended, steps.len()));
             if let Err(failure) = result {
@@ -90,6 +97,23 @@ async fn stages(session: &Session, steps: &[Step], report: &mut Report) -> Resul
         before += stage.len();
     }
     Ok(())
+}
+
+/// Whether another client has created or removed the step's object since the fleet was read.
+fn is_outdated(step: &Step, failure: &Failure) -> bool {
+    use ErrorReason as R;
+    match failure.reason {
+        Some(R::AlreadyExists) => step.action == Action::Create,
+        Some(R::WebhookNotFound | R::ReceiverNotFound | R::StreamNotFound | R::PolicyNotFound) => {
+            step.action != Action::Create
+        }
+        reason => reason == Some(R::EtagMismatch),
+    }
+}
+
+/// Drops the registry's advice, such as to choose another name.
+fn outdated(failure: Failure) -> Failure {
+    failure.doing("the fleet changed since the plan").fix("")
 }
 
 fn located(step: &Step) -> String {

@@ -1,7 +1,7 @@
 //! The JSON Schema of the fleet's files, generated from the types that read them.
 
 use schemars::generate::SchemaSettings;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::files::VERSION;
 use super::kinds;
@@ -14,6 +14,10 @@ pub(super) fn text() -> String {
     for section in kinds::all() {
         properties[section.key()] = section.schema(&mut generator).to_value();
     }
+    let mut definitions = generator.take_definitions(true);
+    for definition in definitions.values_mut() {
+        allow_unquoted_text(definition);
+    }
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
         "title": "A file for reeve apply",
@@ -22,9 +26,27 @@ pub(super) fn text() -> String {
         "properties": properties,
         "patternProperties": { "^x-": { "description": "Ignored. It can hold YAML anchors." } },
         "additionalProperties": false,
-        "definitions": generator.take_definitions(true),
+        "definitions": definitions,
     });
     format!("{schema:#}\n")
+}
+
+/// A field of text also takes `true` and `1.10`, which an editor reads as a boolean and a number.
+fn allow_unquoted_text(definition: &mut Value) {
+    let widen = |schema: &mut Value| {
+        if schema["type"] == "string" && schema.get("enum").is_none() {
+            schema["type"] = json!(["string", "number", "boolean"]);
+        }
+    };
+    let fields = definition.get_mut("properties").and_then(Value::as_object_mut);
+    for field in fields.into_iter().flat_map(serde_json::Map::values_mut) {
+        widen(field);
+        for key in ["items", "additionalProperties"] {
+            if let Some(inner) = field.get_mut(key) {
+                widen(inner);
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -32,6 +54,15 @@ mod tests {
     #[test]
     fn the_manual_has_the_current_schema() {
         reeve_local::docs::check("reference/fleet.schema.json", |_| Ok(super::text())).unwrap();
+    }
+
+    #[test]
+    fn text_needs_no_quotes() {
+        let schema: serde_json::Value = serde_json::from_str(&super::text()).unwrap();
+        let fields = &schema["definitions"]["Tenant"]["properties"];
+        for text in [&fields["display_name"], &fields["labels"]["additionalProperties"]] {
+            assert_eq!(text["type"], serde_json::json!(["string", "number", "boolean"]));
+        }
     }
 
     #[test]

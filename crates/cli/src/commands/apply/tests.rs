@@ -97,6 +97,7 @@ fn a_problem_names_its_file_and_line() {
         ("regions:\n- name: a b", "f:2: name: \"a b\""),
         ("regions:\n- {name: vn, display_name: Vietnam}", "f:2: region vn: display_name is"),
         ("policies:\n- {name: a, text: {file: none.cedar}}", "f:2: text: "),
+        ("regions:\n- {name: a, name: b}", "f:2: duplicate mapping key `name` is not allowed here"),
         ("version: 2\n---", "f:1: this program reads only version 1, not 2"),
         ("regions: []\n---", "f:1: `version: 1` is missing"),
     ] {
@@ -162,6 +163,10 @@ impl Change for Scripted {
                 reason: Some(ErrorReason::PermissionDenied),
                 ..Failure::new(Exit::Auth, "denied", "")
             }),
+            "taken" => Err(Failure {
+                reason: Some(ErrorReason::AlreadyExists),
+                ..Failure::new(Exit::Conflict, "it exists already", "").fix("choose another name")
+            }),
             "differs" => Ok(Findings { differences: vec![secret], ..Findings::default() }),
             _ => Ok(Findings::default()),
         }
@@ -189,6 +194,17 @@ async fn a_check_collects_refusals_and_drops_the_steps_that_change_nothing() {
     assert!(plan.problems.refuse("f").unwrap_err().what.ends_with("f:1: region bad: refused"));
     let (session, mut plan, _) = scripted(file);
     assert_eq!(run::check(&session, &mut plan, false).await.unwrap_err().exit, Exit::Auth);
+}
+
+#[tokio::test]
+async fn the_loser_of_two_runs_is_asked_to_run_again() {
+    let (session, mut plan, _) = scripted("regions: [{name: taken}]");
+    let mut report = Report::of(&plan, false);
+    let executed = run::execute(&session, &plan.steps, &mut report).await.unwrap_err();
+    for failure in [executed, run::check(&session, &mut plan, false).await.unwrap_err()] {
+        assert!(failure.why.contains("the fleet changed since the plan"), "{failure}");
+        assert!(failure.fix.starts_with("run the same command again"), "{failure}");
+    }
 }
 
 #[tokio::test]

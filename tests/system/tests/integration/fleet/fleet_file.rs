@@ -169,6 +169,7 @@ async fn the_fleet_follows_its_file() -> Result<()> {
     applying_the_export_changes_nothing(&repository)?;
     each_kind_is_edited(&repository).await?;
     a_secret_is_rotated(&repository).await?;
+    an_exported_receiver_keeps_its_token(&repository).await?;
     a_bad_last_object_changes_nothing(&repository)?;
     a_failed_run_is_finished_by_the_next(&repository).await?;
     removals_need_acceptance(&repository)?;
@@ -225,7 +226,12 @@ async fn each_kind_is_edited(repository: &Repository<'_>) -> Result<()> {
     ])?;
     let removed = [r#"- labels.tier: "gold""#, r#"- settings.jit: "off""#, r#"~ lease: "3s" -> "15s""#];
     repository.expect(PLAN, 10, &removed)?;
-    let report = repository.json(APPLY, 0)?;
+    repository.expect(
+        APPLY,
+        4,
+        &["--allow-wider-access", "all rows of the added tables", "nothing was changed"],
+    )?;
+    let report = repository.json(&format!("{APPLY} --allow-wider-access"), 0)?;
     let kinds = [
         "region",
         "allowed host",
@@ -256,6 +262,22 @@ async fn a_secret_is_rotated(repository: &Repository<'_>) -> Result<()> {
     repository.expect(APPLY, 0, &["update webhook billing", "bearer_token", "0 created, 1 updated"])?;
     repository.expect("webhook test billing", 0, &[])?;
     repository.receives(&["/events/", "Bearer hunter2-second"]).await
+}
+
+async fn an_exported_receiver_keeps_its_token(repository: &Repository<'_>) -> Result<()> {
+    repository.write("secrets/alerts", &format!("{SECRET}-alerts\n"))?;
+    repository.edit(&[(
+        "min_severity: critical",
+        "min_severity: critical, bearer_token: {file: secrets/alerts}",
+    )])?;
+    repository.expect(APPLY, 0, &[r#"+ bearer_token: "(hidden)""#])?;
+    let mut receivers = repository.json("export", 0)?["receivers"].take();
+    receivers[0]["min_severity"] = json!("warning");
+    repository.write("export.json", &json!({"version": 1, "receivers": receivers}).to_string())?;
+    repository.requests.lock().clear();
+    repository.expect("apply export.json", 0, &["1 updated"])?;
+    repository.receives(&["/alerts/", "Bearer hunter2-alerts"]).await?;
+    repository.expect(APPLY, 0, &["1 updated"]).map(drop)
 }
 
 fn a_bad_last_object_changes_nothing(repository: &Repository<'_>) -> Result<()> {

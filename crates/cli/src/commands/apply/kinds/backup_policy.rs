@@ -121,6 +121,17 @@ impl BackupPolicy {
     }
 }
 
+/// Whether backups become rarer, or are kept for a shorter time.
+pub(super) fn keeps_less(from: Policy, to: Policy) -> bool {
+    let interval = |policy: Policy| if policy.every_ms == 0 { u64::MAX } else { policy.every_ms };
+    interval(to) > interval(from)
+        || to.daily < from.daily
+        || to.weekly < from.weekly
+        || to.monthly < from.monthly
+        || to.yearly < from.yearly
+        || to.keep_replaced_ms < from.keep_replaced_ms
+}
+
 impl Kind for BackupPolicy {
     const KEY: &'static str = "backup_policy";
     const NOUN: &'static str = "backup policy";
@@ -144,10 +155,11 @@ impl Kind for BackupPolicy {
 
     fn plan(pairs: &[Pair<'_, BackupPolicy>], fleet: &[BackupPolicy], plan: &mut Plan) {
         let current = fleet.first().cloned().unwrap_or_default();
+        plan.former_backup_policy = current.over(Policy::default());
         plan.backup_policy = pairs.first().map_or(&current, |pair| pair.wanted).over(Policy::default());
         for pair in pairs {
             // The plan shows the default that an omitted field returns to.
-            let (from, to) = (current.over(Policy::default()), plan.backup_policy);
+            let (from, to) = (plan.former_backup_policy, plan.backup_policy);
             let (from, to) = (BackupPolicy::complete(from), BackupPolicy::complete(to));
             let shown = Pair { position: pair.position, wanted: &to, current: Some(&from) };
             plan.add(shown.step(pair.wanted.clone()));

@@ -34,7 +34,6 @@ pub(super) struct Group {
     name: String,
     /// PostgreSQL's settings, with values as in postgresql.conf.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("additionalProperties" = { "type": ["string", "number", "boolean"] }))]
     settings: BTreeMap<String, String>,
     /// When PostgreSQL may restart after an update, such as "sun 02:00-04:00 UTC". Default: at any time.
     #[serde(default, skip_serializing_if = "is_default")]

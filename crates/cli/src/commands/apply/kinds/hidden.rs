@@ -37,6 +37,13 @@ pub(super) fn findings(changed_fields: Vec<String>, known: &[Difference]) -> Fin
     Findings { differences: differences.collect(), ..Findings::default() }
 }
 
+/// A dry run names a removed value as it names a changed one.
+pub(super) fn show_as_removed(findings: &mut Findings, field: &str) {
+    for one in findings.differences.iter_mut().filter(|one| one.field == field) {
+        one.to = Value::Null;
+    }
+}
+
 /// Shows where a secret URL leads, if that changes.
 pub(super) fn new_origin(current: Option<&str>, wanted: &str) -> Option<Difference> {
     (current != Some(wanted)).then(|| Difference {

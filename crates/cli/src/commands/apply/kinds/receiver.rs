@@ -19,7 +19,7 @@ use crate::commands::apply::values::{Secret, is_default, normalize_name};
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// A place to which alerts are sent. It is replaced as a whole, so a change needs all its secrets.
+/// A place to which alerts are sent. Another kind or server needs the values of all its secrets.
 #[derive(Clone, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Receiver {
@@ -135,11 +135,13 @@ impl Kind for Receiver {
             let (secrets, mut differences) = (wanted.secrets(), hidden::differences(current, wanted));
             let is_probe = hidden::is_any_given(&secrets);
             if current.is_some() {
-                // The API does not show which secrets a receiver has, and only the registry normalises addresses.
+                // Only the registry normalises addresses, and finds a login in the URL.
+                let has_url = wanted.secret_url.as_ref().and_then(Secret::value).is_some();
                 differences.retain(|one| match one.field.as_str() {
                     "email_from" => !is_probe && !wanted.email_from.is_empty(),
                     "email_to" => !is_probe,
-                    field => secrets.iter().all(|(secret, _)| *secret != field),
+                    "secret_user" | "password" => !has_url,
+                    field => field != "secret_url",
                 });
             }
             if !is_probe && differences.is_empty() {
@@ -147,9 +149,9 @@ impl Kind for Receiver {
                 if let Some(Err(why)) = to.map(|to| hosts.check(&to, false)) {
                     plan.refuse(pair, why);
                 }
-            } else if hidden::require(&secrets, pair, plan) {
-                let replace =
-                    Replace { wanted: wanted.clone(), current: current.cloned(), hosts: hosts.clone() };
+            } else if hidden::require(&wanted.needed(current), pair, plan) {
+                let (known, hosts) = (differences.clone(), hosts.clone());
+                let replace = Replace { wanted: wanted.clone(), current: current.cloned(), known, hosts };
                 plan.add(Step { differences, is_probe, ..pair.step(replace) });
             }
         }
@@ -167,14 +169,15 @@ impl Receiver {
                 format!("receiver {} is of a kind that this version of reeve does not know", wire.name);
             return Err(Failure::error(what, "").fix("upgrade reeve"));
         };
+        let stored = |field: &str| wire.stored_fields.iter().any(|one| one == field).then(Secret::default);
         Ok(Receiver {
             kind,
             secret_url: Some(Secret::default()),
-            secret_user: None,
-            password: None,
-            bearer_token: None,
+            secret_user: stored("secret_user"),
+            password: stored("password"),
+            bearer_token: stored("bearer_token"),
             routing_key: (kind == ReceiverKind::Pagerduty).then(Secret::default),
-            ca_pem: None,
+            ca_pem: stored("ca_pem"),
             min_severity: match wire.min_severity() {
                 v1::alert::Severity::Critical => MinSeverity::Critical,
                 _ => MinSeverity::Warning,
@@ -197,6 +200,16 @@ impl Receiver {
             ("routing_key", self.routing_key.as_ref()),
             ("ca_pem", self.ca_pem.as_ref()),
         ]
+    }
+
+    /// The secrets for which a change cannot use a stored value.
+    fn needed(&self, current: Option<&Receiver>) -> Vec<Named<'_>> {
+        let mut needed = self.secrets().to_vec();
+        if let Some(current) = current.filter(|current| current.kind == self.kind) {
+            let stored = current.secrets();
+            needed.retain(|(field, _)| stored.iter().any(|(name, one)| name == field && one.is_none()));
+        }
+        needed
     }
 
     fn request(&self, replace: bool, validate_only: bool) -> v1::CreateReceiverRequest {
@@ -233,6 +246,7 @@ impl Receiver {
 struct Replace {
     wanted: Receiver,
     current: Option<Receiver>,
+    known: Vec<Difference>,
     hosts: Hosts,
 }
 
@@ -262,13 +276,16 @@ impl Change for Replace {
 impl Replace {
     fn findings(&self, response: v1::CreateReceiverResponse) -> Result<Findings, Failure> {
         let new = Receiver::of(response.receiver.unwrap_or_default())?;
-        let mut findings = hidden::findings(response.changed_fields, &[]);
+        let mut findings = hidden::findings(response.changed_fields, &self.known);
+        for (field, _) in new.secrets().into_iter().filter(|(_, secret)| secret.is_none()) {
+            hidden::show_as_removed(&mut findings, field);
+        }
         let (found, current) = (&mut findings.differences, self.current.as_ref());
         found.extend(hidden::new_origin(current.map(|current| current.origin.as_str()), &new.origin));
         if current.is_some() {
-            found.extend(
-                hidden::differences(current, &new).into_iter().filter(|one| one.field.starts_with("email_")),
-            );
+            found.extend(hidden::differences(current, &new).into_iter().filter(|one| {
+                one.field.starts_with("email_") && self.known.iter().all(|known| known.field != one.field)
+            }));
         }
         if let Ok(to) = Destination::parse_receiver(&new.origin) {
             self.hosts.check(&to, true).map_err(|why| Failure::usage(why, ""))?;
@@ -303,18 +320,22 @@ mod tests {
     use crate::output::ToJson;
 
     #[test]
-    fn a_change_needs_every_secret() {
+    fn a_change_keeps_the_stored_secrets_and_shows_a_removed_one() {
         let secrets = TestSecrets::create();
         let url = secrets.of("https://chat.example/hunter2");
         let chat = |fields: &str| format!("receivers: [{{name: chat, kind: slack, {fields}}}]");
         let fleet = chat("secret_url: {stored: true}");
         assert_export_matches(&fleet);
         assert!(planned(&fleet, &fleet).unwrap().steps.is_empty());
-        let steps = planned(&fleet, &chat(&format!("secret_url: {url}, bearer_token: {url}"))).unwrap().steps;
+        let steps = planned(&fleet, &chat(&format!("secret_url: {url}, secret_user: {url}"))).unwrap().steps;
         assert!(steps[0].is_probe && steps[0].differences.is_empty());
+        let with_token = chat("secret_url: {stored: true}, bearer_token: {stored: true}");
+        assert_export_matches(&with_token);
+        assert!(shown(&with_token, &fleet).contains(r#"- bearer_token: "(hidden)""#));
         for (file, expected) in [
+            (fleet.replace("slack", "webhook"), "secret_url: this change needs"),
             (chat("secret_url: {stored: true}, min_severity: warning"), "1 unchanged"),
-            (chat("secret_url: {stored: true}, min_severity: critical"), "secret_url: this change needs"),
+            (chat("secret_url: {stored: true}, min_severity: critical"), r#"+ min_severity: "critical""#),
             (chat(&format!("secret_url: {url}, password: {{stored: true}}")), "password: this change needs"),
             (chat(&format!("secret_url: {url}, labels: {{tier: gold}}")), r#"+ labels.tier: "gold""#),
             (chat("labels: {}"), "secret_url: is required"),
@@ -333,15 +354,18 @@ mod tests {
             kind: v1::receiver::Kind::Email.into(),
             origin: origin.into(),
             email_to: vec![to.into()],
+            stored_fields: vec!["secret_url".into(), "ca_pem".into()],
             ..Default::default()
         };
         let current = Receiver::of(wire("smtp://a.example:587", "a@example.com")).unwrap();
-        let yaml = "{name: mail, kind: email, secret_url: {stored: true}, email_to: [a@example.com]}";
+        let yaml = "{name: mail, kind: email, secret_url: {stored: true}, ca_pem: {stored: true}, email_to: [a@example.com]}";
         let wanted: Receiver = serde_saphyr::from_str(yaml).unwrap();
         assert_eq!(current.to_json(), wanted.to_json());
+        assert_eq!(wanted.request(true, true).keep_fields, ["secret_url", "ca_pem"]);
         let found = |file: &str| {
             let hosts = Hosts::of(&planned("", file).unwrap());
-            let replace = Replace { wanted: wanted.clone(), current: Some(current.clone()), hosts };
+            let replace =
+                Replace { wanted: wanted.clone(), current: Some(current.clone()), known: Vec::new(), hosts };
             let findings = replace.findings(v1::CreateReceiverResponse {
                 receiver: Some(wire("smtp://b.example:587", "b@example.com")),
                 allowed_host: "b.example:587".into(),

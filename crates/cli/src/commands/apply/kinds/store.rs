@@ -4,6 +4,7 @@ use std::path::Path;
 
 use reeve_client::v1;
 use reeve_domain::backup::store::PITR_DAYS_MAX;
+use reeve_domain::consequence::{self, Consequence};
 use reeve_storage::store::{Location, S3Settings, Service};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -222,7 +223,9 @@ fn add_step(pair: &Pair<'_, Store>, fleet: &[Store], plan: &mut Plan) {
             from: old.name.as_str().into(),
             to: wanted.name.as_str().into(),
         });
+        plan.consequences.extend(shorter_window(old, &wanted));
     }
+    plan.consequences.extend(pair.current.and_then(|current| shorter_window(current, &wanted)));
     let add = Add { wanted: wanted.clone(), known: differences.clone() };
     let mut step = Step { differences, is_probe, ..pair.step(add) };
     plan.needs(&mut step, "regions", &wanted.region);
@@ -231,6 +234,18 @@ fn add_step(pair: &Pair<'_, Store>, fleet: &[Store], plan: &mut Plan) {
     }
     plan.next_stage();
     plan.add(step);
+}
+
+/// The registry counts only the WAL that would be deleted at once.
+fn shorter_window(current: &Store, wanted: &Store) -> Option<Consequence> {
+    let [from, to] = [current, wanted].map(|store| store.pitr_days.unwrap_or(PITR_DAYS_DEFAULT));
+    let kind = if to == 0 { consequence::Kind::NoPitr } else { consequence::Kind::BackupLoss };
+    (to < from).then(|| {
+        kind.because(format!(
+            "store {}: point-in-time recovery covers {to} days instead of {from}",
+            wanted.name
+        ))
+    })
 }
 
 impl Store {

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use reeve_client::v1;
 use reeve_convert::sink_url;
 use reeve_domain::Refusal;
+use reeve_domain::consequence;
 use reeve_domain::stream::allowed_hosts::Destination;
 use reeve_domain::stream::cdc::command::parse_tables;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::allowed_host::Hosts;
 use super::hidden::{self, Credentials};
@@ -122,7 +124,8 @@ impl Kind for Stream {
         Ok(Stream::all_of(listed))
     }
 
-    fn plan(pairs: &[Pair<'_, Stream>], _: &[Stream], plan: &mut Plan) {
+    fn plan(pairs: &[Pair<'_, Stream>], fleet: &[Stream], plan: &mut Plan) {
+        guard_joining_tenants(fleet, plan);
         let hosts = Hosts::of(plan);
         for pair in pairs {
             if !has_all_values(pair, plan) {
@@ -135,6 +138,14 @@ impl Kind for Stream {
                     "region" => !wanted.region.is_empty(),
                     field => field != "sink_url",
                 });
+            }
+            if let Some(current) = current {
+                let adds_tables = !current.tables.is_empty()
+                    && (wanted.tables.is_empty()
+                        || wanted.tables.iter().any(|one| !current.tables.contains(one)));
+                if adds_tables || wanted.mask.is_some() != current.mask.is_some() {
+                    differences.push(snapshot());
+                }
             }
             let has_new_region = current.is_none() || differences.iter().any(|one| one.field == "region");
             let edit = Edit { wanted: wanted.clone(), current: current.cloned(), known: differences.clone() };
@@ -152,6 +163,26 @@ impl Kind for Stream {
 
     fn removal(&self) -> Option<Box<dyn AnyChange>> {
         Some(Box::new(Remove(self.registry_id.clone())))
+    }
+}
+
+fn snapshot() -> Difference {
+    let to = "all rows of each table that is added, or whose masking changes".into();
+    Difference { field: "sent again".to_owned(), from: Value::Null, to }
+}
+
+/// A tenant that changes its channel gets that channel's streams.
+fn guard_joining_tenants(fleet: &[Stream], plan: &mut Plan) {
+    for stream in fleet.iter().filter(|stream| !stream.channel.is_empty()) {
+        let joins = |one: &Difference| {
+            one.field == "schema.channel" && !one.from.is_null() && one.to == stream.channel
+        };
+        let steps = plan.steps.iter().filter(|step| step.differences.iter().any(joins));
+        let tenants: Vec<String> = steps.map(Step::subject).collect();
+        if !tenants.is_empty() {
+            let why = format!("{}: rows are sent to {}", consequence::some_names(tenants), stream.sink);
+            plan.consequences.push(consequence::Kind::WiderAccess.because(why));
+        }
     }
 }
 
@@ -357,7 +388,14 @@ impl Edit {
         if !validate_only {
             cdc::set::until_in_force(session, response.stream.unwrap_or_default(), response.edit).await?;
         }
-        Ok((hidden::findings(response.changed_fields, &self.known), has_new_rules))
+        let mut findings = hidden::findings(response.changed_fields, &self.known);
+        if wanted.sink_url.is_none() {
+            hidden::show_as_removed(&mut findings, "sink_url");
+        }
+        if findings.differences.iter().any(|one| one.field == "mask") && !self.known.contains(&snapshot()) {
+            findings.differences.push(snapshot());
+        }
+        Ok((findings, has_new_rules))
     }
 }
 
@@ -397,6 +435,7 @@ mod tests {
         let other = |fields: &str| format!("streams: [{{tenant: a, {fields}}}]");
         for (file, expected) in [
             (stream(&format!("sink_url: {url}")), r#"- mask: "(hidden)""#),
+            (stream("sink_url: {stored: true}"), r#"+ sent again: "all rows"#),
             (stream("tables: [b, a, public.a]"), r#"+ tables: ["public.a","public.b"]"#),
             (stream("mask: {}"), "mask: must be"),
             (stream("channel: a"), "either a tenant or a channel"),

@@ -22,7 +22,8 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
         // Allow many aliases per anchor, because every tenant may merge the same defaults.
         budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false, max_nodes: 1_000_000, },
     };
-    let Document(tenants) = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
+    let Document(tenants) = serde_saphyr::from_str_with_options(text, options)
+        .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
     let row = |tenant: Spanned<Tenant>| {
         let position = Position::Line(tenant.referenced.line());
         for problem in tenant.value.problems {

@@ -92,7 +92,6 @@ struct Options {
     drift_ignore: Vec<String>,
     /// PostgreSQL settings of the tenants' databases, such as intervalstyle.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("additionalProperties" = { "type": ["boolean", "number", "string"] }))]
     database_settings: BTreeMap<String, String>,
     /// Tables whose reads and writes are audited, such as "clinical.*". The servers need pgaudit.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -1,7 +1,7 @@
 //! The types of a tenant's fields.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_client::v1;
 use reeve_convert::CONNECTIONS_DEFAULT;
@@ -164,17 +164,28 @@ impl JsonSchema for Size {
 #[derive(Clone, PartialEq)]
 pub(super) struct SettingValue(pub Setting);
 
-impl<'de> Deserialize<'de> for SettingValue {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<SettingValue, D::Error> {
+impl SettingValue {
+    fn parse(value: Value) -> Result<SettingValue, String> {
         const FORMS: &str =
             "a setting is true, false, a whole number or text; put quotes around it to make it text";
-        let value = match Value::deserialize(from)? {
+        let value = match value {
             Value::Bool(value) => Setting::Bool(value),
             Value::String(text) => Setting::Text(text),
-            other => Setting::Int(whole_number(&other).ok_or_else(|| D::Error::custom(FORMS))?),
+            other => Setting::Int(whole_number(&other).ok_or(FORMS)?),
         };
-        setting::exact(value).map(SettingValue).map_err(D::Error::custom)
+        setting::exact(value).map(SettingValue)
     }
+}
+
+/// Reads the whole map, so that an error can name its key.
+pub(super) fn settings<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, SettingValue>, D::Error> {
+    let parse = |(name, value): (String, Value)| match SettingValue::parse(value) {
+        Ok(value) => Ok((name, value)),
+        Err(why) => Err(D::Error::custom(format!("settings.{name}: {why}"))),
+    };
+    BTreeMap::<String, Value>::deserialize(from)?.into_iter().map(parse).collect()
 }
 
 impl Serialize for SettingValue {

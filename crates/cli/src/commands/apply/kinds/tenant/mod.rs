@@ -47,11 +47,10 @@ pub(super) struct Tenant {
     #[serde(default, skip_serializing_if = "is_default")]
     labels: BTreeMap<String, String>,
     /// Settings for the tenant's services.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, deserialize_with = "fields::settings", skip_serializing_if = "is_default")]
     settings: BTreeMap<String, SettingValue>,
     /// PostgreSQL settings of its database, such as timezone.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("additionalProperties" = { "type": ["boolean", "number", "string"] }))]
     database_settings: BTreeMap<String, String>,
     /// The addresses from which its services may connect. Default: the agent's postgres.default_cidrs.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -11,7 +11,7 @@ use super::Tenant;
 use super::change::{Capacity, Create, Update};
 use super::fields::Class;
 use crate::commands::apply::diff::Difference;
-use crate::commands::apply::kinds::backup_policy::BackupPolicy;
+use crate::commands::apply::kinds::backup_policy::{BackupPolicy, keeps_less};
 use crate::commands::apply::plan::{Pair, Plan, Step};
 use crate::commands::tenant::apply::claims::{self, Holders};
 
@@ -19,6 +19,8 @@ pub(super) fn add(pairs: &[Pair<'_, Tenant>], fleet: &[Tenant], plan: &mut Plan)
     let moving = moving_claims(pairs, fleet, plan);
     plan.consequences.extend(removed_claims(pairs, &moving));
     plan.consequences.extend(removed_settings(pairs));
+    let fewer = fewer_backups(pairs, fleet, plan);
+    plan.consequences.extend(fewer);
     // A claim is released before its next tenant asks for it.
     for pair in pairs {
         if let Some(current) = pair.current.filter(|current| !current.all_claims().is_disjoint(&moving)) {
@@ -138,6 +140,23 @@ fn removed_settings(pairs: &[Pair<'_, Tenant>]) -> Option<Consequence> {
         let names = some_names(&removed);
         consequence::Kind::OtherSettings
             .because(format!("database_settings that change what SQL means are removed: {names}"))
+    })
+}
+
+/// The registry counts only the backups that would expire at once.
+fn fewer_backups(pairs: &[Pair<'_, Tenant>], fleet: &[Tenant], plan: &Plan) -> Option<Consequence> {
+    let listed: BTreeMap<&str, &Tenant> =
+        pairs.iter().map(|pair| (pair.wanted.slug.as_str(), pair.wanted)).collect();
+    let loses = |current: &&Tenant| {
+        let wanted = listed.get(current.slug.as_str()).copied().unwrap_or(*current);
+        let [from, to] = [*current, wanted].map(|tenant| tenant.backup_policy.clone().unwrap_or_default());
+        keeps_less(from.over(plan.former_backup_policy), to.over(plan.backup_policy))
+    };
+    let slugs: Vec<&str> = fleet.iter().filter(loses).map(|tenant| tenant.slug.as_str()).collect();
+    (!slugs.is_empty()).then(|| {
+        let names = some_names(&slugs);
+        consequence::Kind::BackupLoss
+            .because(format!("backups become rarer, or are kept for a shorter time: {names}"))
     })
 }
 

@@ -67,7 +67,10 @@ fn removing_a_claim_or_a_time_zone_needs_acceptance() {
         let plan = planned(&file(&[applied]), &file(&["slug: a"])).unwrap();
         plan.consequences.iter().map(|one| one.kind).collect::<Vec<_>>()
     };
-    assert_eq!(kinds(FULL), [Consequence::ClaimsRemoved, Consequence::OtherSettings]);
+    assert_eq!(
+        kinds(FULL),
+        [Consequence::ClaimsRemoved, Consequence::OtherSettings, Consequence::BackupLoss]
+    );
     assert_eq!(kinds("slug: a, database_settings: {work_mem: 8MB}"), []);
 }
 
@@ -102,7 +105,7 @@ fn a_problem_names_its_field() {
         ("slug: a, limits: {connections: 0}", "f:2: limits.connections: "),
         ("slug: a, quota: {size_bytes: 20}", "f:2: quota.size_bytes: must be at least"),
         ("slug: a, quota: {size_bytes: lots}", "a size is a number of bytes"),
-        ("slug: a, settings: {ratio: 0.5}", "put quotes around it"),
+        ("slug: a, settings: {ver: 1.10}", "settings.ver: a setting is"),
         ("slug: a, settings: {id: 9007199254740993}", "is not between"),
         ("slug: a, database_settings: {fsync: 'off'}", "f:2: database_settings: "),
         ("slug: a, backup_policy: {every: 1m}", "f:2: tenant a: backup_policy: would keep"),

@@ -59,7 +59,9 @@ fn risk(step: &Step, Difference { field, from, to }: &Difference) -> Option<(Kin
         ("tenant", "region_policy.home" | "region_policy.allowed") if gains_region(step) => {
             "data may be kept in another region"
         }
-        ("channel", "options.grants" | "options.tables_without_policies") if was_set => {
+        ("channel", "options.grants" | "options.tables_without_policies")
+            if from == "stated" || to == "allow" =>
+        {
             "the application may get access to more tables or rows"
         }
         ("channel", "options.audited_tables") if !texts(from).is_subset(&texts(to)) => {
@@ -114,6 +116,7 @@ mod tests {
     const STORE: &str = "stores: [{name: a, region: vn, url: 'file:///a'@}]";
     const TENANT: &str = "tenants: [{slug: a, schema: {channel: ehr}, region_policy: {home: vn}@}]";
     const REGIONS: &str = "tenants: [{slug: a, schema: {channel: ehr}@}]";
+    const CHANNEL: &str = "channels: [{name: lab, layout: prisma@}]";
     const GROUP: &str = "groups: [{name: a@}]";
 
     fn file(object: &str, fields: &str) -> String {
@@ -157,6 +160,17 @@ mod tests {
             let (tight, loose) = (file(object, tight), file(object, loose));
             assert_eq!(kinds(&tight, &loose), [kind], "{loose}");
             assert_eq!(kinds(&loose, &tight), [], "{tight}");
+        }
+    }
+
+    #[test]
+    fn a_channel_that_opens_or_stops_auditing_tables_needs_acceptance() {
+        let (tight, loose) =
+            (", options: {audited_tables: [public.a]}", ", options: {tables_without_policies: allow}");
+        let [tight, plain, loose] = [tight, "", loose].map(|fields| CHANNEL.replace('@', fields));
+        for (from, to) in [(&tight, &plain), (&plain, &loose)] {
+            assert_eq!(kinds(from, to), [Kind::WiderAccess], "{to}");
+            assert_eq!(kinds(to, from), [], "{from}");
         }
     }
 

@@ -389,6 +389,9 @@ impl Edit {
             cdc::set::until_in_force(session, response.stream.unwrap_or_default(), response.edit).await?;
         }
         let mut findings = hidden::findings(response.changed_fields, &self.known);
+        if self.known.iter().any(|one| one.field == "credentials.client_cert_pem" && one.to.is_null()) {
+            hidden::show_as_removed(&mut findings, "credentials.client_key_pem");
+        }
         if wanted.sink_url.is_none() {
             hidden::show_as_removed(&mut findings, "sink_url");
         }

@@ -59,7 +59,12 @@ async fn a_groups_settings_reach_its_members_until_it_is_out_of_use() -> Result<
     let repository = Repository::empty(&fleet).await?;
     let group = "{name: vn-1, durability: async, lease: 2s, settings: {max_files_per_process: 900}}";
     repository.write("fleet.yaml", &format!("version: 1\ngroups:\n- {group}\n"))?;
-    repository.expect("apply fleet.yaml", 0, &["only after `reeve group restart vn-1`"])?;
+    repository.expect("apply fleet.yaml", 4, &["may lose acknowledged commits"])?;
+    repository.expect(
+        "apply fleet.yaml --accept-data-loss",
+        0,
+        &["only after `reeve group restart vn-1`"],
+    )?;
     let status = fleet.replication("vn-1").await?;
     ensure!(status.durability() == Durability::Async && status.lease_in_force_ms == 2_000, "{status:?}");
     repository.expect("apply fleet.yaml --dry-run", 0, &[])?;

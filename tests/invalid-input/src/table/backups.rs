@@ -153,7 +153,11 @@ fn lists() -> [RpcSpec; 4] {
     [
         list("BackupService/ListStores", json!({}), Vec::new()),
         list("BackupService/ListBaseBackups", json!({}), vec![("group", EMPTY_OR_NOT)]),
-        list("BackupService/ListSummaries", json!({}), all([page(), vec![("overdue_only", ANY)]])),
+        list(
+            "BackupService/ListSummaries",
+            json!({}),
+            all([page(), vec![("overdue_only", ANY), ("with_recoverable", ANY)]]),
+        ),
         list("BackupService/ListBackups", json!({"tenant": "cho-ray"}), vec![("tenant", NEVER)]),
     ]
 }

@@ -66,7 +66,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 "waves": ["10%"],
             }),
             Reason::TenantNotFound,
-            all([vec![VERSION], waves(), change(), locks()]),
+            all([vec![VERSION, ("after_push.*", FieldKind::Unread)], waves(), change(), locks()]),
         ),
         spec(
             "MigrationService/BuildTemplate",

@@ -29,11 +29,21 @@ pub(super) struct Plan {
     /// The fleet's backup policy after the plan. A tenant's own policy takes its omitted fields from it.
     pub backup_policy: Policy,
     pub former_backup_policy: Policy,
+    /// The channels name them, and the plan of the tenants checks them.
+    pub canaries: Vec<Canary>,
     stage: usize,
     /// By the key of each kind that was read: its objects' names, and whether each exists already.
     exists: BTreeMap<&'static str, BTreeMap<String, bool>>,
     /// The keys of the sections that a file has.
     sections: BTreeSet<&'static str>,
+}
+
+/// A tenant that a channel's rollouts migrate first.
+pub(super) struct Canary {
+    pub position: Position,
+    pub channel: String,
+    /// A slug or an id.
+    pub tenant: String,
 }
 
 /// A listed object, and the fleet's object of the same name.
@@ -105,6 +115,22 @@ impl Step {
         }
     }
 
+    /// A step that changes nothing, and whose dry run finds problems or consequences.
+    pub fn check(noun: &'static str, name: String, position: Position, change: impl Change) -> Step {
+        Step {
+            noun,
+            name,
+            position: Some(position),
+            action: Action::Update,
+            differences: Vec::new(),
+            not_checked: Vec::new(),
+            is_deferred: false,
+            is_probe: true,
+            stage: 0,
+            change: Box::new(change),
+        }
+    }
+
     pub fn subject(&self) -> String {
         format!("{} {}", self.noun, self.name)
     }
@@ -165,6 +191,11 @@ impl Plan {
                 }
             }
         }
+    }
+
+    /// Whether an earlier section was read, and neither the files nor the fleet have this object.
+    pub fn lacks(&self, section: &str, name: &str) -> bool {
+        self.exists.get(section).is_some_and(|names| !names.contains_key(name))
     }
 
     /// The names of the objects of an earlier section that the fleet has now.

@@ -7,8 +7,9 @@ use reeve_client::v1;
 use reeve_schema::{Folder, Layout};
 
 use super::folder_args::FolderArgs;
+use super::upload::PushOptions;
 use super::{push, trial, upload, warnings};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
 /// A migration folder with all of its channel's settings. Unlike with the flags, the channel loses the seeds and
@@ -25,25 +26,41 @@ pub(crate) struct Declared {
     pub options: v1::ChannelOptions,
 }
 
+/// A push that has passed its checks.
+pub(crate) struct Checked {
+    pub request: v1::PushSchemaRequest,
+    /// What it would change.
+    pub pushed: v1::PushSchemaResponse,
+    pub not_checked: Option<String>,
+}
+
 /// In each method, `before` has only default values if the channel has never been pushed.
 impl Declared {
     pub(crate) fn read(&self, session: &Session, before: &v1::SchemaChannel) -> Result<Folder, Failure> {
         FolderArgs::declared(self).read(session, before, &self.dir)
     }
 
-    /// Returns what the push would change, and what could not be checked.
+    /// The push replaces the versions that the folder has changed or lacks, if no tenant has applied them.
     pub(crate) async fn check(
         &self,
         session: &Session,
         name: &str,
         before: &v1::SchemaChannel,
         folder: &Folder,
-    ) -> Result<(v1::PushSchemaResponse, Option<String>), Failure> {
+    ) -> Result<Checked, Failure> {
         let args = FolderArgs::declared(self);
         let options = args.push_options(session, before, folder).await?;
-        let mut planned = upload::plan(session.api()?, name, folder, &options).await?;
+        let replacing = PushOptions { replace: true, ..args.push_options(session, before, folder).await? };
+        let api = session.api()?;
+        // Policies and the audit log treat a replacement differently, so it is not asked for without need.
+        let mut planned = match upload::plan(api, name, folder, &options).await {
+            Err(failure) if failure.exit == Exit::Usage && keeps_baseline(before, folder) => {
+                upload::plan(api, name, folder, &replacing).await?
+            }
+            planned => planned?,
+        };
         if !planned.plan.changed {
-            return Ok((planned.plan, None));
+            return Ok(Checked { request: planned.request, pushed: planned.plan, not_checked: None });
         }
         args.review(session, before, folder, &planned.plan.added_versions, true)?;
         let check = push::check(session, folder, &mut planned).await?;
@@ -52,7 +69,7 @@ impl Declared {
         for warning in args.history.warnings(folder, before) {
             session.print_warning(&format!("warning: channel {name}: {warning}"));
         }
-        Ok((planned.plan, check.gap()))
+        Ok(Checked { request: planned.request, pushed: planned.plan, not_checked: check.gap() })
     }
 
     /// Pushes a folder that has passed [`Declared::check`].
@@ -62,10 +79,20 @@ impl Declared {
         name: &str,
         before: &v1::SchemaChannel,
         folder: &Folder,
+        replace: bool,
     ) -> Result<(), Failure> {
         let options = FolderArgs::declared(self).push_options(session, before, folder).await?;
+        let options = PushOptions { replace, ..options };
         upload::push_folder(session.api()?, name, folder, &options).await.map(drop)
     }
+}
+
+/// A replacing push may change or remove the baseline even if tenants were created from it.
+pub(crate) fn keeps_baseline(before: &v1::SchemaChannel, folder: &Folder) -> bool {
+    before.baseline.as_ref().is_none_or(|stored| {
+        let checksum = stored.file.as_ref().map_or("", |file| &file.checksum);
+        folder.versions.iter().any(|one| one.name == stored.name && one.file.matches(checksum))
+    })
 }
 
 /// Gives a channel the settings of `wanted`, which has the channel's stored files. A dry run includes a trial, and

@@ -43,7 +43,7 @@ impl PushOptions<'_> {
 pub(super) struct Planned<'a> {
     api: &'a Api,
     options: &'a PushOptions<'a>,
-    request: v1::PushSchemaRequest,
+    pub(super) request: v1::PushSchemaRequest,
     /// The chunks that the registry lacks.
     missing: Vec<Vec<u8>>,
     pub(super) upload_bytes: u64,

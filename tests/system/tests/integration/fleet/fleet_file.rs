@@ -172,9 +172,12 @@ async fn the_fleet_follows_its_file() -> Result<()> {
     an_exported_receiver_keeps_its_token(&repository).await?;
     a_bad_last_object_changes_nothing(&repository)?;
     a_failed_run_is_finished_by_the_next(&repository).await?;
+    a_migration_is_checked_before_its_push_and_corrected_after_it(&repository).await?;
+    mistyped_names_lose_nothing(&repository).await?;
     removals_need_acceptance(&repository)?;
     an_auditor_sees_drift_and_changes_nothing(&repository).await?;
     an_approved_step_is_made_by_the_next_run(&repository).await?;
+    a_deleted_tenant_is_not_replaced_unasked(&repository)?;
     drop(repository);
     fleet.shutdown().await
 }
@@ -301,6 +304,50 @@ async fn a_failed_run_is_finished_by_the_next(repository: &Repository<'_>) -> Re
     repository.expect(APPLY, 0, &["0 created, 2 updated"])?;
     ensure!(repository.ask("cho-ray", "SHOW work_mem").await? == "8MB");
     Ok(())
+}
+
+async fn a_migration_is_checked_before_its_push_and_corrected_after_it(
+    repository: &Repository<'_>,
+) -> Result<()> {
+    const THIRD: &str = "migrations/ehr/3_third.sql";
+    let (good, before) = (repository.text()?, repository.json("export", 0)?);
+    repository.write(THIRD, "DROP TABLE visit;")?;
+    ensure!(!repository.expect(PLAN, 10, &["3_third"])?.contains("accept-data-loss"), "the table is empty");
+    repository.ask("staging", "INSERT INTO visit VALUES (1)").await?;
+    repository.edit(&[("daily: 21", "daily: 28")])?;
+    repository.expect(APPLY, 4, &["--accept-data-loss", "nothing was changed"])?;
+    ensure!(repository.json("export", 0)? == before, "the refused run changed the fleet");
+    repository.write("fleet.yaml", &good)?;
+
+    // The trial has no rows, so this fails only at the canary.
+    repository.write(THIRD, "ALTER TABLE visit ADD CONSTRAINT late CHECK (id > 1);")?;
+    repository.expect(APPLY, 9, &["is paused"])?;
+    repository.write(THIRD, "ALTER TABLE visit ADD CONSTRAINT late CHECK (id > 0);")?;
+    repository.expect(APPLY, 0, &["unapplied_versions", "aborted"])?;
+    repository.expect(PLAN, 0, &[])?;
+    repository.write(THIRD, "SELECT 1;")?;
+    repository.expect(APPLY, 2, &["cannot be replaced"])?;
+    repository.write(THIRD, "ALTER TABLE visit ADD CONSTRAINT late CHECK (id > 0);")
+}
+
+async fn mistyped_names_lose_nothing(repository: &Repository<'_>) -> Result<()> {
+    let good = repository.text()?;
+    repository.edit(&[("canary_tenants: [staging]", "canary_tenants: [nope]")])?;
+    repository.expect(PLAN, 2, &["there is no tenant nope"])?;
+    repository.write("fleet.yaml", &good.replace("work_mem", "work_mme"))?;
+    repository.expect(APPLY, 8, &["work_mme"])?;
+    ensure!(repository.ask("cho-ray", "SHOW work_mem").await? == "8MB");
+    repository.write("fleet.yaml", &good)?;
+    repository.expect(APPLY, 0, &[]).map(drop)
+}
+
+fn a_deleted_tenant_is_not_replaced_unasked(repository: &Repository<'_>) -> Result<()> {
+    repository.expect("tenant delete staging --confirm staging --no-drill", 0, &[])?;
+    let tenant = "{slug: staging, region_policy: {home: vn}, schema: {channel: ehr}}";
+    repository.write("fleet.yaml", &format!("version: 1\ntenants: [{tenant}]\n"))?;
+    repository
+        .expect(APPLY, 4, &["reeve tenant undelete", "--remove-claims", "nothing was changed"])
+        .map(drop)
 }
 
 fn removals_need_acceptance(repository: &Repository<'_>) -> Result<()> {

@@ -273,19 +273,31 @@ impl Update {
         wait::for_replication(session, &self.group, status.unwrap_or_default(), pending).await.map(drop)
     }
 
-    async fn configure(&self, session: &Session, validate_only: bool) -> Result<(), Failure> {
+    /// Only PostgreSQL can check a name or a value. So a setting is reset only after the new ones are in effect, since
+    /// one of them may be its misspelling.
+    fn config_requests(&self) -> Vec<v1::UpdateGroupConfigRequest> {
+        let empty = v1::UpdateGroupConfigRequest { group: self.group.clone(), ..Default::default() };
+        let mut requests = vec![
+            v1::UpdateGroupConfigRequest { set: self.set.clone(), ..empty.clone() },
+            v1::UpdateGroupConfigRequest { unset: self.unset.clone(), ..empty },
+        ];
+        requests.retain(|request| !request.set.is_empty() || !request.unset.is_empty());
+        requests
+    }
+
+    async fn configure(
+        &self,
+        request: v1::UpdateGroupConfigRequest,
+        session: &Session,
+        validate_only: bool,
+    ) -> Result<(), Failure> {
         let group = &self.group;
-        let request = session.ask(v1::UpdateGroupConfigRequest {
-            request_id: reeve_client::request_id(),
-            group: group.clone(),
-            set: self.set.clone(),
-            unset: self.unset.clone(),
-            reason: String::new(),
-            validate_only,
-        });
+        let names: Vec<String> =
+            request.set.iter().map(|one| &one.name).chain(&request.unset).cloned().collect();
+        let request_id = reeve_client::request_id();
+        let request = session.ask(v1::UpdateGroupConfigRequest { request_id, validate_only, ..request });
         let answer = session.api()?.groups().update_group_config(request).await;
         let answer = answer.map_err(|status| config::without_position(status.into()))?.into_inner();
-        let names: Vec<String> = self.set.iter().map(|one| &one.name).chain(&self.unset).cloned().collect();
         if validate_only {
             config::report_own_values(group, &names, session).await;
             return Ok(());
@@ -304,6 +316,9 @@ impl Update {
 
 impl Change for Update {
     async fn send(&self, session: &Session, validate_only: bool) -> Result<Findings, Failure> {
+        for request in self.config_requests() {
+            self.configure(request, session, validate_only).await?;
+        }
         for action in &self.actions {
             self.manage(action, session, validate_only).await?;
         }
@@ -314,9 +329,6 @@ impl Change for Update {
                 ..offline
             };
             session.api()?.groups().set_offline_limit(session.ask(request)).await?;
-        }
-        if !self.set.is_empty() || !self.unset.is_empty() {
-            self.configure(session, validate_only).await?;
         }
         let not_checked = (!self.set.is_empty()).then(|| "whether PostgreSQL accepts the values".to_owned());
         Ok(Findings { not_checked: not_checked.into_iter().collect(), ..Findings::default() })
@@ -403,6 +415,17 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn a_setting_is_reset_only_after_the_new_ones_are_set() {
+        let [from, to] =
+            ["work_mem", "work_mme"].map(|name| listed(&format!("{{name: a, settings: {{{name}: 8MB}}}}")));
+        let requests = Update::between(&from, &to).config_requests();
+        let counts: Vec<_> =
+            requests.iter().map(|request| (request.set.len(), request.unset.len())).collect();
+        assert_eq!(counts, [(1, 0), (0, 1)]);
+        assert!(Update::between(&from, &from).config_requests().is_empty());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The calls that push a channel.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::path::Path;
 
 use reeve_client::v1;
@@ -9,13 +9,16 @@ use reeve_schema::Folder;
 use serde_json::Value;
 
 use super::Channel;
-use super::rollout::{Rollout, Status};
+use super::rollout::{self, Rollout, Status};
 use crate::commands::apply::diff::Difference;
 use crate::commands::apply::kind::{Change, Findings};
-use crate::commands::schema::declared::{self, Declared};
+use crate::commands::schema::declared::{self, Checked, Declared};
 use crate::failure::Failure;
 use crate::output::ToJson;
 use crate::session::Session;
+
+/// The list of more files may not fit into the request that checks a rollout.
+const CHECKED_FILES_MAX: usize = 1_500;
 
 /// Pushes a folder, and rolls it out.
 pub(super) struct Push {
@@ -31,6 +34,10 @@ pub(super) struct Push {
     rollout: Option<Rollout>,
     /// Read once, so that the pushed files are those that were checked.
     folder: OnceCell<Folder>,
+    /// Found by the check: the push replaces versions that no tenant has applied.
+    replaces: Cell<bool>,
+    /// Found by the check: the id of the failed rollout of such a version.
+    aborts: OnceCell<String>,
 }
 
 impl Push {
@@ -54,6 +61,8 @@ impl Push {
                 .is_some_and(|one| one.options.applied() != wanted.options.applied()),
             rollout: Some(wanted.rollout.clone().unwrap_or_default()).filter(|rollout| !rollout.manual),
             folder: OnceCell::new(),
+            replaces: Cell::new(false),
+            aborts: OnceCell::new(),
         }
     }
 
@@ -67,37 +76,49 @@ impl Push {
 
     async fn check(&self, session: &Session, before: &v1::SchemaChannel) -> Result<Findings, Failure> {
         let folder = self.folder(session, before)?;
-        let (pushed, gap) = self.declared.check(session, &self.name, before, folder).await?;
+        let Checked { request, pushed, not_checked } =
+            self.declared.check(session, &self.name, before, folder).await?;
+        self.replaces.set(request.replace);
         let mut findings =
             Findings { differences: changed_files(before, folder, &pushed), ..Findings::default() };
-        findings.not_checked.extend(gap);
+        findings.not_checked.extend(not_checked);
         if pushed.changed && !self.changes_fields && findings.differences.is_empty() {
             findings.differences.push(changed("migrations"));
         }
         let Some(rollout) = self.rollout.as_ref().filter(|_| self.current.is_some()) else {
             return Ok(findings);
         };
-        let adds_versions = !pushed.added_versions.is_empty();
-        let status = Status::read(session, &self.name, rollout).await?;
-        let migrates_all = adds_versions || pushed.repeatables_changed || self.changes_applied_options;
-        findings.differences.extend(status.differences(migrates_all));
-        if let Some(version) = status.held_at().filter(|_| !adds_versions) {
+        let mut status = Status::read(session, &self.name, rollout).await?;
+        status.assume(&pushed, self.changes_applied_options);
+        if let Some(failed) = status.take_failed(kept(before, &pushed)) {
+            rollout::abort(session, &failed, true).await?;
+            findings.differences.push(Difference {
+                field: "rollout".to_owned(),
+                from: format!("{failed} is paused").into(),
+                to: "aborted, because its version is replaced".into(),
+            });
+            self.aborts.get_or_init(|| failed);
+        }
+        findings.differences.extend(status.differences());
+        if let Some(version) = status.held_at() {
             session.print_warning(&format!(
                 "warning: channel {0} stays at version {version}, where its last rollout left it; \
                  `reeve rollout start {0}` migrates it to the newest",
                 self.name
             ));
         }
-        if status.due(migrates_all).is_empty() {
+        if status.due().is_empty() {
             return Ok(findings);
         }
-        session.check_consequences(possible_loss(folder, &pushed.added_versions).as_slice(), true)?;
-        if before.layout.is_empty() || status.open.is_some() {
-            findings
-                .not_checked
-                .push("the rollout, which the registry can check only when it can start".to_owned());
+        let fits =
+            request.versions.len() + request.repeatables.len() + request.seeds.len() <= CHECKED_FILES_MAX;
+        if status.open.is_some() && !pushed.changed {
+            findings.not_checked.push("the rollout, which is open already".to_owned());
+        } else if fits || !pushed.changed {
+            rollout.check_start(session, &self.name, &status, fits.then_some(request)).await?;
         } else {
-            rollout.start(session, &self.name, &status, true).await?;
+            session.check_consequences(possible_loss(folder, &pushed.added_versions).as_slice(), true)?;
+            findings.not_checked.push("the rollout, because the channel has too many files".to_owned());
         }
         Ok(findings)
     }
@@ -110,12 +131,22 @@ impl Change for Push {
         if validate_only {
             return self.check(session, before).await;
         }
-        self.declared.push(session, &self.name, before, self.folder(session, before)?).await?;
+        // After the push, a repeated run could no longer tell that the rollout's version was replaced.
+        if let Some(failed) = self.aborts.get() {
+            rollout::abort(session, failed, false).await?;
+        }
+        let folder = self.folder(session, before)?;
+        self.declared.push(session, &self.name, before, folder, self.replaces.get()).await?;
         if let Some(rollout) = &self.rollout {
             rollout.run(session, &self.name).await?;
         }
         Ok(Findings::default())
     }
+}
+
+/// How many of the channel's versions the push keeps.
+fn kept(before: &v1::SchemaChannel, pushed: &v1::PushSchemaResponse) -> usize {
+    before.versions.len().saturating_sub(pushed.replaced_count as usize)
 }
 
 fn changed(field: &str) -> Difference {
@@ -128,6 +159,15 @@ pub(super) fn changed_files(
     pushed: &v1::PushSchemaResponse,
 ) -> Vec<Difference> {
     let mut found = Vec::new();
+    let replaced: Vec<&String> =
+        before.versions[kept(before, pushed)..].iter().map(|one| &one.name).collect();
+    if !replaced.is_empty() {
+        found.push(Difference {
+            field: "unapplied_versions".to_owned(),
+            from: replaced.to_json(),
+            to: Value::Null,
+        });
+    }
     if !pushed.added_versions.is_empty() {
         found.push(Difference {
             field: "versions".to_owned(),
@@ -158,15 +198,14 @@ pub(super) fn changed_files(
     found
 }
 
-/// Agents can look for values only in what pushed files drop. The rollout is refused if they find some.
+/// What must be accepted if the registry cannot look for values before the push.
 pub(super) fn possible_loss(folder: &Folder, added: &[String]) -> Option<Consequence> {
     let versions = folder.versions.iter().filter(|version| added.contains(&version.name));
     let dropped =
         some_names(versions.flat_map(|version| &version.up.statements).flat_map(|one| &one.removes));
     (!dropped.is_empty()).then(|| {
-        consequence::Kind::DataLoss.perhaps(format!(
-            "the new migrations drop {dropped}, which is checked for values after the push and before the rollout"
-        ))
+        consequence::Kind::DataLoss
+            .because(format!("the new migrations drop {dropped}, not checked for values"))
     })
 }
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use self::change::{Push, Settings};
 use self::rollout::Rollout;
 use crate::commands::apply::kind::{Kind, Unlisted};
-use crate::commands::apply::plan::{Pair, Plan, Step};
+use crate::commands::apply::plan::{Canary, Pair, Plan, Step};
 use crate::commands::apply::values::{is_default, normalize_database_settings, normalize_name};
 use crate::commands::schema;
 use crate::failure::Failure;
@@ -170,6 +170,19 @@ impl Kind for Channel {
                 Ok(step) => plan.add(step),
                 Err(why) => plan.refuse(pair, why),
             }
+            let Some(rollout) = &pair.wanted.rollout else {
+                continue;
+            };
+            for region in &rollout.regions {
+                if plan.lacks("regions", region) {
+                    plan.refuse(pair, format!("rollout.regions: there is no region {region}"));
+                }
+            }
+            plan.canaries.extend(rollout.canary_tenants.iter().map(|tenant| Canary {
+                position: pair.position.clone(),
+                channel: pair.wanted.name.clone(),
+                tenant: tenant.clone(),
+            }));
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use reeve_client::v1::{self, rollout::State};
 use reeve_convert::{self as convert, BadField, migration, time};
+use reeve_describe::rollout::Counts;
 use reeve_domain::consequence::some_names;
 use reeve_domain::schema::migration::rollout::PER_INSTANCE;
 use schemars::JsonSchema;
@@ -24,13 +25,13 @@ pub(super) struct Rollout {
     pub manual: bool,
     /// Only tenants in these regions.
     #[serde(default)]
-    regions: Vec<String>,
+    pub regions: Vec<String>,
     /// Only tenants with all of these labels.
     #[serde(default)]
     labels: BTreeMap<String, String>,
     /// The first wave, by slug.
     #[serde(default)]
-    canary_tenants: Vec<String>,
+    pub canary_tenants: Vec<String>,
     /// The size of the first wave, if it is not named. Default: 1.
     canary_count: Option<u32>,
     /// The later waves, each as "25%", "region=NAME", "KEY=VALUE", "region" or "label:KEY". Default: 10%, 50%.
@@ -107,18 +108,17 @@ impl Rollout {
         }
     }
 
-    pub async fn start(
+    /// The dry run of the rollout that would follow `after_push`.
+    pub async fn check_start(
         &self,
         session: &Session,
         channel: &str,
         status: &Status,
-        validate_only: bool,
-    ) -> Result<v1::Rollout, Failure> {
-        let request_id = reeve_client::request_id();
-        let request = v1::StartRolloutRequest { request_id, validate_only, ..self.request(channel, status) };
-        let response = session.api()?.migrations().start_rollout(session.ask(request)).await;
-        let response = response.map_err(|refusal| schema::refused(refusal, "no rollout was started"))?;
-        Ok(response.into_inner().rollout.unwrap_or_default())
+        after_push: Option<v1::PushSchemaRequest>,
+    ) -> Result<(), Failure> {
+        let request =
+            v1::StartRolloutRequest { validate_only: true, after_push, ..self.request(channel, status) };
+        start(session, request).await.map(drop)
     }
 
     /// Waits for the open rollout, and then migrates the tenants that are still behind. Fails if a rollout is paused.
@@ -128,9 +128,9 @@ impl Rollout {
             rollout::finish(session, open).await?;
             status = Status::read(session, channel, self).await?;
         }
-        match status.due(false).is_empty() {
+        match status.due().is_empty() {
             true => Ok(()),
-            false => rollout::finish(session, self.start(session, channel, &status, false).await?).await,
+            false => rollout::finish(session, start(session, self.request(channel, &status)).await?).await,
         }
     }
 
@@ -140,6 +140,25 @@ impl Rollout {
         (self.regions.is_empty() || is_in_region)
             && self.labels.iter().all(|(key, value)| tenant.labels.get(key) == Some(value))
     }
+}
+
+async fn start(session: &Session, mut request: v1::StartRolloutRequest) -> Result<v1::Rollout, Failure> {
+    request.request_id = reeve_client::request_id();
+    let response = session.api()?.migrations().start_rollout(session.ask(request)).await;
+    let response = response.map_err(|refusal| schema::refused(refusal, "no rollout was started"))?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
+}
+
+pub(super) async fn abort(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
+    let request = v1::ManageRolloutRequest {
+        request_id: reeve_client::request_id(),
+        rollout: id.to_owned(),
+        action: v1::manage_rollout_request::Action::Abort.into(),
+        validate_only,
+        ..Default::default()
+    };
+    session.api()?.migrations().manage_rollout(session.ask(request)).await?;
+    Ok(())
 }
 
 /// How far a channel's tenants are.
@@ -169,9 +188,34 @@ impl Status {
         Ok(Status { tenants, open, counts })
     }
 
-    /// The slugs of the tenants to migrate. With `all`, a push is about to leave every tenant behind.
-    pub fn due(&self, all: bool) -> Vec<&str> {
-        self.tenants.iter().filter(|one| all || one.behind).map(|one| one.slug.as_str()).collect()
+    /// Makes this the status after a push. With `changes_options`, the push gives every tenant work.
+    pub fn assume(&mut self, pushed: &v1::PushSchemaResponse, changes_options: bool) {
+        let adds = !pushed.added_versions.is_empty();
+        if adds || pushed.replaced_count > 0 {
+            let newest = pushed.schema.as_ref().map_or(0, |schema| schema.newest_version);
+            (self.counts.current_version, self.counts.newest_version) = (newest, newest);
+            self.tenants.iter_mut().for_each(|one| one.behind = one.version < newest);
+        }
+        if adds || pushed.repeatables_changed || changes_options {
+            self.tenants.iter_mut().for_each(|one| one.behind = true);
+        }
+    }
+
+    /// Removes the open rollout and returns its id, if failures have paused it on its way to a version that the push
+    /// does not keep. A pause for any other reason is left to a person.
+    pub fn take_failed(&mut self, kept: usize) -> Option<String> {
+        let failed = self.open.take_if(|open| {
+            open.state() == State::Paused
+                && !open.rolling_back
+                && open.to_version as usize > kept
+                && Counts::of(&open.waves).failed > 0
+        });
+        failed.map(|open| open.id)
+    }
+
+    /// The slugs of the tenants to migrate.
+    pub fn due(&self) -> Vec<&str> {
+        self.tenants.iter().filter(|one| one.behind).map(|one| one.slug.as_str()).collect()
     }
 
     /// The earlier version at which a rollback or a rollout has left the channel. A run must not undo that decision.
@@ -182,7 +226,7 @@ impl Status {
             .then(|| named.map_or_else(|| current.to_string(), |one| one.name.clone()))
     }
 
-    pub fn differences(&self, all: bool) -> Vec<Difference> {
+    pub fn differences(&self) -> Vec<Difference> {
         let mut found = Vec::new();
         if let Some(open) = &self.open {
             let (state, to) = match open.state() {
@@ -192,7 +236,7 @@ impl Status {
             let from = format!("{} is {state}", open.id).into();
             found.push(Difference { field: "rollout".to_owned(), from, to: to.into() });
         }
-        let due = self.due(all);
+        let due = self.due();
         if !due.is_empty() {
             let to = format!("{} ({})", due.len(), some_names(&due)).into();
             found.push(Difference { field: "tenants_to_migrate".to_owned(), from: Value::Null, to });

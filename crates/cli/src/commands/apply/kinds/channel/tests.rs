@@ -123,7 +123,26 @@ fn the_files_of_a_mounted_config_map_are_compared_with_the_pushed_ones() {
         r#"+ versions: ["V2__b"]|- seed: "as pushed""#
     );
     assert!(possible_loss(&folder, &names[..1]).is_none());
-    assert!(possible_loss(&folder, &names[1..]).unwrap().is_advisory);
+    assert!(!possible_loss(&folder, &names[1..]).unwrap().is_advisory);
+
+    let stored = |name: &str, checksum| v1::SchemaMigration {
+        name: name.to_owned(),
+        file: Some(v1::SchemaFile { checksum, ..Default::default() }),
+        ..Default::default()
+    };
+    let first = stored("V1__a", folder.versions[0].file.checksum());
+    let before = v1::SchemaChannel {
+        versions: vec![first.clone(), stored("V2__bad", String::new())],
+        ..Default::default()
+    };
+    let pushed = v1::PushSchemaResponse { replaced_count: 1, ..Default::default() };
+    assert_eq!(lines(&changed_files(&before, &folder, &pushed)), r#"- unapplied_versions: ["V2__bad"]"#);
+    for (baseline, expected) in
+        [(None, true), (Some(first), true), (Some(stored("V1__a", "0".repeat(64))), false)]
+    {
+        let channel = v1::SchemaChannel { baseline, ..Default::default() };
+        assert_eq!(schema::declared::keeps_baseline(&channel, &folder), expected);
+    }
 }
 
 #[test]
@@ -131,8 +150,7 @@ fn a_repeated_rollout_takes_the_tenants_that_are_left_and_keeps_a_rollback() {
     let tenant =
         |slug: &str, behind| v1::TenantSchema { slug: slug.to_owned(), behind, ..Default::default() };
     let mut status = Status { tenants: vec![tenant("a", false), tenant("b", true)], ..Status::default() };
-    assert_eq!(lines(&status.differences(false)), r#"+ tenants_to_migrate: "1 (b)""#);
-    assert_eq!(status.due(true), ["a", "b"]);
+    assert_eq!(lines(&status.differences()), r#"+ tenants_to_migrate: "1 (b)""#);
 
     let rollout: Rollout = serde_saphyr::from_str("canary_tenants: [a, b, unknown]").unwrap();
     let request = rollout.request("ehr", &status);
@@ -146,9 +164,7 @@ fn a_repeated_rollout_takes_the_tenants_that_are_left_and_keeps_a_rollback() {
 
     let state = v1::rollout::State::Paused.into();
     status.open = Some(v1::Rollout { id: "ro_1".to_owned(), state, ..Default::default() });
-    assert!(
-        lines(&status.differences(false)).starts_with(r#"~ rollout: "ro_1 is paused" -> "done, which needs"#)
-    );
+    assert!(lines(&status.differences()).starts_with(r#"~ rollout: "ro_1 is paused" -> "done, which needs"#));
 }
 
 #[test]
@@ -165,4 +181,44 @@ fn a_rollout_selects_tenants_by_region_and_label() {
     ] {
         assert_eq!(serde_saphyr::from_str::<Rollout>(fields).unwrap().selects(&tenant), expected, "{fields}");
     }
+}
+
+#[test]
+fn replacing_a_version_ends_only_its_failed_rollout() {
+    use v1::rollout::State::{Paused, Running};
+    for (state, failed_count, kept, is_aborted) in
+        [(Paused, 1, 2, true), (Paused, 1, 3, false), (Paused, 0, 2, false), (Running, 1, 2, false)]
+    {
+        let waves = vec![v1::RolloutWave { failed_count, ..Default::default() }];
+        let open = Some(v1::Rollout { state: state.into(), to_version: 3, waves, ..Default::default() });
+        let mut status = Status { open, ..Status::default() };
+        assert_eq!(status.take_failed(kept).is_some(), is_aborted);
+        assert_eq!(status.open.is_none(), is_aborted);
+    }
+}
+
+#[test]
+fn a_removed_version_is_not_due_and_an_added_one_is() {
+    let tenant = |slug: &str, version| v1::TenantSchema {
+        slug: slug.to_owned(),
+        version,
+        behind: true,
+        ..Default::default()
+    };
+    let mut status = Status { tenants: vec![tenant("a", 2), tenant("b", 1)], ..Status::default() };
+    let schema = Some(v1::SchemaSummary { newest_version: 2, ..Default::default() });
+    status.assume(&v1::PushSchemaResponse { schema, replaced_count: 1, ..Default::default() }, false);
+    assert_eq!(status.due(), ["b"]);
+    status.assume(
+        &v1::PushSchemaResponse { added_versions: vec!["c".to_owned()], ..Default::default() },
+        false,
+    );
+    assert_eq!(status.due(), ["a", "b"]);
+}
+
+#[test]
+fn a_rollouts_regions_must_exist() {
+    let text =
+        shown("regions: [{name: vn}]", "channels: [{name: ehr, migrations: src, rollout: {regions: [us]}}]");
+    assert!(text.contains("f:1: channel ehr: rollout.regions: there is no region us"), "{text}");
 }

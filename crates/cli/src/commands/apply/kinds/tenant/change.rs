@@ -46,6 +46,8 @@ pub(super) enum Call {
 
 /// Each call with the fields that it changes. Those of `Fields` are also the paths of the update mask.
 const CALLS: [(Call, &[&str]); 6] = [
+    // First, because PostgreSQL may reject what the dry run has accepted.
+    (Call::DatabaseSettings, &["database_settings"]),
     (Call::Backups, &["backup_policy"]),
     (Call::Encryption, &["require_encryption"]),
     (
@@ -53,7 +55,6 @@ const CALLS: [(Call, &[&str]); 6] = [
         &["display_name", "claims", "labels", "settings", "region_policy", "class", "limits", "quota"],
     ),
     (Call::Allowlist, &["allowlist_cidrs"]),
-    (Call::DatabaseSettings, &["database_settings"]),
     (Call::Channel, &["schema"]),
 ];
 

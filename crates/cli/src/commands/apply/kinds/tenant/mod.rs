@@ -1,6 +1,7 @@
 //! The section `tenants`.
 
 mod change;
+mod checks;
 mod fields;
 mod steps;
 #[cfg(test)]

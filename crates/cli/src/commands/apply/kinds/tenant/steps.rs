@@ -9,6 +9,7 @@ use reeve_domain::values::Claim;
 
 use super::Tenant;
 use super::change::{Capacity, Create, Update};
+use super::checks;
 use super::fields::Class;
 use crate::commands::apply::diff::Difference;
 use crate::commands::apply::kinds::backup_policy::{BackupPolicy, keeps_less};
@@ -41,6 +42,8 @@ pub(super) fn add(pairs: &[Pair<'_, Tenant>], fleet: &[Tenant], plan: &mut Plan)
         }
     }
     check_capacity(pairs, plan);
+    checks::add_recoverable(pairs, fleet, plan);
+    checks::add_canaries(pairs, fleet, plan);
 }
 
 fn step(pair: &Pair<'_, Tenant>, moving: &BTreeSet<Claim>, plan: &mut Plan) -> Result<Step, String> {
@@ -75,6 +78,7 @@ fn step(pair: &Pair<'_, Tenant>, moving: &BTreeSet<Claim>, plan: &mut Plan) -> R
         None => pair.step(Create { wanted: wanted.clone(), trial }),
         Some(current) => pair.step(Update { before: current.clone(), wanted: wanted.clone(), trial }),
     };
+    step.not_checked.extend(checks::database_settings(current.as_ref(), &wanted)?);
     for difference in &mut step.differences {
         if difference.field == "allowlist_cidrs" && difference.to.is_null() {
             difference.to = "the agent's default, which may allow more addresses".into();

@@ -1,6 +1,7 @@
 use reeve_domain::consequence::Kind as Consequence;
 
 use super::change::{Call, Edit, calls};
+use super::checks::Gained;
 use super::*;
 use crate::commands::apply::tests::{assert_export_matches, planned, shown};
 use crate::output::ToJson;
@@ -108,6 +109,14 @@ fn a_problem_names_its_field() {
         ("slug: a, settings: {ver: 1.10}", "settings.ver: a setting is"),
         ("slug: a, settings: {id: 9007199254740993}", "is not between"),
         ("slug: a, database_settings: {fsync: 'off'}", "f:2: database_settings: "),
+        (
+            "slug: a, database_settings: {timezone: Asia/Saigonn}",
+            "f:2: tenant a: database_settings.timezone: ",
+        ),
+        (
+            "slug: a, database_settings: {timezone: UTC+7}",
+            "not checked: whether PostgreSQL accepts the value of timezone",
+        ),
         ("slug: a, backup_policy: {every: 1m}", "f:2: tenant a: backup_policy: would keep"),
         ("slug: a, locale: de", "f:2: tenant a: locale is \"\", and cannot be changed"),
         ("slug: new, locale: klingon", "f:2: tenant new: locale: "),
@@ -124,7 +133,8 @@ fn new_tenants_of_one_region_and_class_share_a_check_of_capacity() {
     let plan = planned(&file(&[]), &file(&["slug: a", "slug: b", "slug: c, class: dedicated"])).unwrap();
     let probes: Vec<&str> =
         plan.steps.iter().filter(|step| step.is_probe).map(|step| step.name.as_str()).collect();
-    assert_eq!(probes, ["b", "c"]);
+    // The last one looks for deleted tenants with their slugs.
+    assert_eq!(probes, ["b", "c", "a"]);
 }
 
 #[test]
@@ -171,11 +181,48 @@ fn an_update_sends_only_what_differs_and_notices_another_clients_change() {
     let wanted = tenant("slug: a, labels: {tier: gold}, database_settings: {jit: 'off', timezone: UTC}");
     assert_eq!(
         calls(&before, &wanted),
-        [(Call::Fields, vec!["labels"]), (Call::DatabaseSettings, vec!["database_settings"])]
+        [(Call::DatabaseSettings, vec!["database_settings"]), (Call::Fields, vec!["labels"])]
     );
     let edit = Edit { call: Call::Fields, fields: &["labels"], before: &before, wanted: &wanted };
     let sent = BTreeMap::from_iter(edit.update_request("").tenant.unwrap().database_settings);
     assert_eq!(sent.to_json().to_string(), r#"{"timezone":"UTC","work_mem":""}"#);
     assert_eq!(edit.changed_since_plan(&tenant("slug: a, display_name: A").wire()), None);
     assert_eq!(edit.changed_since_plan(&tenant("slug: a, labels: {x: y}").wire()), Some("labels"));
+}
+
+#[test]
+fn taking_the_slug_or_a_claim_of_a_recoverable_tenant_needs_acceptance() {
+    let taker = tenant("slug: a, claims: [{kind: domain, key: a.example}]");
+    let gained = Gained(taker.all_claims().into_iter().map(|claim| (claim, "a".to_owned())).collect());
+    for (slug, domain, deleted, expected) in [
+        ("a", "b.example", true, Some("`reeve tenant undelete t_1`")),
+        ("b", "a.example", true, Some("a.example")),
+        ("a", "b.example", false, Some("`reeve tenant reclaim t_1 a`")),
+        ("b", "b.example", true, None),
+    ] {
+        let found = gained.consequence(&v1::RecoverableTenant {
+            tenant_id: "t_1".to_owned(),
+            slug: slug.to_owned(),
+            claims: vec![v1::Claim { kind: v1::claim::Kind::Domain.into(), key: domain.to_owned() }],
+            deleted,
+        });
+        assert_eq!(found.is_some(), expected.is_some(), "{slug} {domain}");
+        if let Some((found, part)) = found.zip(expected) {
+            assert!(!found.is_advisory && found.description.contains(part), "{}", found.description);
+        }
+    }
+}
+
+#[test]
+fn a_canary_must_be_a_tenant_of_its_channel() {
+    let with = |channel: &str, canary: &str| {
+        let rollout =
+            format!("{{name: {channel}, migrations: src, rollout: {{canary_tenants: [{canary}]}}}}");
+        let text = file(&["slug: a", "slug: new"]).replace("{name: ehr}", &rollout);
+        let plan = planned(&file(&["slug: a"]), &text)?;
+        Ok::<_, String>(plan.steps.iter().filter(|step| step.noun == "channel").count())
+    };
+    assert_eq!((with("ehr", "a"), with("ehr", "new")), (Ok(1), Ok(1)));
+    assert_eq!(with("ehr", "nope"), Ok(2), "the registry is asked about it");
+    assert!(with("lab", "a").unwrap_err().contains("rollout.canary_tenants: a follows channel ehr"));
 }

@@ -7,7 +7,7 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::access::role::{self, Action};
 use reeve_domain::cluster::version::RELEASE_0_5;
 use reeve_domain::monitoring::receiver::{
-    self, CONFIGURED, Create, Outcome, Receiver, ReceiverCommand, Target, TestResult,
+    self, CONFIGURED, Create, Outcome, Receiver, ReceiverCommand, TestResult,
 };
 use reeve_domain::tenant::isolation::Severity;
 use reeve_domain::values::Name;

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Every secret but the signing key contains this text.
 const SECRET: &str = "hunter2";
 const SIGNING_KEY: &str = "c2lnbmluZy1rZXktb2YtdGhlLWZsZWV0LWZpbGUtMDE=";
-const POLICY: &str = r#"forbid (principal, action == Action::"tenant.export", resource);"#;
+const POLICY: &str = r#"forbid (principal, action == Action::"tenant.erase", resource);"#;
 const APPLY: &str = "apply fleet.yaml";
 const PLAN: &str = "apply fleet.yaml --dry-run";
 
@@ -212,7 +212,7 @@ fn applying_the_export_changes_nothing(repository: &Repository<'_>) -> Result<()
 
 async fn each_kind_is_edited(repository: &Repository<'_>) -> Result<()> {
     repository.write("migrations/ehr/2_visit.sql", "CREATE TABLE visit (id int PRIMARY KEY);")?;
-    repository.write("policies/production.cedar", &POLICY.replace("export", "delete"))?;
+    repository.write("policies/production.cedar", &POLICY.replace("erase", "delete"))?;
     repository.edit(&[
         ("  - name: vn\n", "  - name: vn\n  - name: eu\n"),
         ("host: loopback", "host: loopback\n  - host: lab.example"),

@@ -43,6 +43,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("hide_tenant_slugs", ANY),
                 ("ca_pem", EMPTY_OR_NOT),
                 ("replace", ANY),
+                ("keep_fields", FieldKind::Unread),
+                ("keep_fields[]", NEVER),
             ]),
         },
         RpcSpec {

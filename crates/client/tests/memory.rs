@@ -77,6 +77,10 @@ fn cached_tenant_takes_at_most_300_bytes_even_after_changes() {
 
     let before = HELD.load(Ordering::Relaxed);
     for number in 0..TENANTS {
+        // A slow machine would otherwise let the cache go stale, and a lookup would ask the registry.
+        if number.is_multiple_of(1_000) {
+            feed.bookmark(10 + TENANTS);
+        }
         let name = Selector::domain(&stand::domain(number)).unwrap();
         (0..10).for_each(|_| drop(fleet.resolve(&name).now_or_never()));
     }

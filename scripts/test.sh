@@ -270,8 +270,7 @@ if ! is_selection; then
 fi
 take_oldest
 phase tests run_tests
-# Only the client has examples in its documentation, and searching the other crates for some takes minutes.
-check doc-tests scripts/cargo.sh test --no-fail-fast --doc -p reeve-client
+check doc-tests scripts/cargo.sh test --no-fail-fast --doc
 TMPDIR=$(memory_or_disk) check quickstart scripts/docs/check_quickstart.py "$CARGO_TARGET_DIR/debug"
 if [ "$tier" != quick ] && has_agent_tests; then phase "tests on the newest PostgreSQL" run_newest; fi
 if [ -e "$REEVE_LEAK_REPORT" ] || { ! is_selection && ! $only_failed; }; then

@@ -49,8 +49,9 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     let recover = format!("recover Moved --key-file pasted.key {new_machine}");
     let expected = user.json(&format!("{recover} --dry-run"))?;
     ensure!(states(&expected) == ["expected"; 2] && !at("home").exists(), "{expected}");
-    user.fails(&format!("{recover} --into local-1"), 4, "has had the name local-1")?;
-    let paired = user.json(&format!("{recover} --into other,local-1=next --dry-run"))?;
+    let (no_agent, _) = recover.split_once(" --postgres-port").context("the machine has no agent")?;
+    user.fails(&format!("{no_agent} --into local-1"), 4, "has had the name local-1")?;
+    let paired = user.json(&format!("{no_agent} --into other,local-1=next --dry-run"))?;
     ensure!(paired["region"] == "local" && paired["old_groups"][0]["to"] == "next", "{paired}");
     ensure!(!at("home").exists(), "a refused recovery left files");
     // The first run fails after the registry is restored and the lost group is fenced.

@@ -67,7 +67,8 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     ensure!(user.json(&recover)?["tenants"] == report["tenants"], "a second run changed the report");
 
     // An address that leads to the node stays in the context, although the node does not advertise it.
-    user.ok(&format!("context refresh --nodes localhost:{port}"))?;
+    let contexts = fs::read_to_string(at("config/config.toml"))?;
+    fs::write(at("config/config.toml"), contexts.replace("127.0.0.1:", "localhost:"))?;
     user.ok("context refresh")?;
     let nodes = user.json("context get")?["nodes"].take();
     ensure!(nodes[0] == format!("localhost:{port}") && nodes[1] == format!("127.0.0.1:{port}"), "{nodes}");

@@ -43,8 +43,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("hide_tenant_slugs", ANY),
                 ("ca_pem", EMPTY_OR_NOT),
                 ("replace", ANY),
+                // The sample replaces no receiver, so any name is refused before it is read.
                 ("keep_fields", FieldKind::Unread),
-                ("keep_fields[]", NEVER),
+                ("keep_fields[]", FieldKind::Unread),
             ]),
         },
         RpcSpec {

@@ -130,7 +130,8 @@ TENANT_IN_USE = (
             "--root-key root.key": "--root-key fleet/root.key",
             "--dbname scratch": "--file scratch.sql",
         },
-        left_out=("restore-server",),
+        # `--into` waits for other hosts. The deployment tests run it.
+        left_out=("restore-server", "--into"),
     ),
     Page("docs/guides/postgresql-settings.md", values={"8GB": "96MB", "4GB": "64MB"}),
 )

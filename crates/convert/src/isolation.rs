@@ -75,7 +75,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
     }
     let read = wire.into_iter().enumerate().map(|(i, one)| {
         let rule = Rule::parse(&one.rule).ok_or_else(|| {
-            BadField::new(format!("findings.found[{i}].rule"), "must be F1 to F16, P1 or P2")
+            BadField::new(format!("findings.found[{i}].rule"), "must be F1 to F17, P1 or P2")
         })?;
         let tenant = match one.tenant_id.as_str() {
             "" => None,

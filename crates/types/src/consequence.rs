@@ -70,6 +70,8 @@ kinds! {
     PlainText: "plain_text", "allow-plain-text", "Tenants' rows, or alerts and secrets, cross the network without TLS";
     CurrentUser: "current_user", "allow-current-user", "A policy, function or view decides by the login's generated name";
     SharedValues: "shared_values", "allow-shared-values", "All new tenants get the same values that a migration has generated at random";
+    OldUrls: "old_urls", "accept-old-urls", "Clients that connect by a server's own address do not follow a failover";
+    ServerCertificate: "server_certificate", "replace-certificate", "Clients that verify the server's former certificate are refused";
 }
 
 impl Kind {
@@ -88,7 +90,7 @@ impl Kind {
             | AuditLeavesRegion | OlderSchema | ReusedIds | MajorUpgrade | UnknownTimeZone | SlotLoss
             | SameDisk | UnusableStore | Offline | OldLoginInUse | OtherSettings | QuotaReached
             | QuorumAtRisk | Lockout | Unencrypted | PlainText | CurrentUser | SharedValues
-            | ObjectsRemoved | WiderAccess => false,
+            | ObjectsRemoved | WiderAccess | OldUrls | ServerCertificate => false,
         }
     }
 

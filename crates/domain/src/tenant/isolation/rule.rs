@@ -44,6 +44,8 @@ pub enum Rule {
     OpenServer,
     /// An adopted database is not sealed, so logins from before the adoption can connect to it.
     OldLogin,
+    /// The configuration that a taken-over server has kept leaves something open.
+    Inherited,
 }
 
 /// The severity of a finding or an alert.
@@ -67,7 +69,7 @@ impl Severity {
 
 impl Rule {
     /// All rules, in the order of their codes.
-    pub const ALL: [Rule; 18] = [
+    pub const ALL: [Rule; 19] = [
         Rule::Grant,
         Rule::Membership,
         Rule::Attribute,
@@ -84,11 +86,12 @@ impl Rule {
         Rule::ForeignDatabase,
         Rule::OpenServer,
         Rule::OldLogin,
+        Rule::Inherited,
         Rule::Leak,
         Rule::Unproved,
     ];
 
-    /// The rule's stable code in findings, metrics and runbooks: "F1" to "F16" for checks, "P1" and "P2" for probes.
+    /// The rule's stable code in findings, metrics and runbooks: "F1" to "F17" for checks, "P1" and "P2" for probes.
     pub fn code(self) -> &'static str {
         match self {
             Rule::Grant => "F1",
@@ -107,6 +110,7 @@ impl Rule {
             Rule::ForeignDatabase => "F14",
             Rule::OpenServer => "F15",
             Rule::OldLogin => "F16",
+            Rule::Inherited => "F17",
             Rule::Leak => "P1",
             Rule::Unproved => "P2",
         }
@@ -131,6 +135,7 @@ impl Rule {
             Rule::ForeignDatabase => "tenants can connect to a database that Reeve did not create",
             Rule::OpenServer => "the server accepts connections without TLS or without a password",
             Rule::OldLogin => "a login from before the adoption can connect to the database",
+            Rule::Inherited => "a taken-over server's own configuration leaves something open",
             Rule::Leak => "a probe succeeded where it must be refused",
             Rule::Unproved => "three probes in a row were inconclusive",
         }
@@ -161,6 +166,7 @@ impl Rule {
             | Rule::ForeignDatabase
             | Rule::OpenServer
             | Rule::OldLogin
+            | Rule::Inherited
             | Rule::Unproved => Severity::Warning,
         }
     }
@@ -168,7 +174,7 @@ impl Rule {
     /// Whether a finding of this rule describes a state that the operator chose. Such a finding blocks no tenant, and
     /// raises no alert.
     pub fn is_expected(self) -> bool {
-        self == Rule::OldLogin
+        matches!(self, Rule::OldLogin | Rule::Inherited)
     }
 
     /// Whether this rule is about an external server as a whole. Findings of such a rule are warnings that name no

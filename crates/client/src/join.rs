@@ -57,7 +57,19 @@ pub async fn join_agent(
     postgres: &KeyRequest,
     postgres_hosts: &[String],
 ) -> Result<JoinedAgent, Error> {
-    join_as(nodes, token, own, postgres, postgres_hosts, false).await
+    join_as(nodes, token, own, postgres, postgres_hosts, false, None).await
+}
+
+/// Like [`join_agent`], for an agent that takes over the running PostgreSQL `server`.
+pub async fn join_taken_over_agent(
+    nodes: &[String],
+    token: &JoinToken,
+    own: &KeyRequest,
+    postgres: &KeyRequest,
+    postgres_hosts: &[String],
+    server: crate::v1::TakenOverServer,
+) -> Result<JoinedAgent, Error> {
+    join_as(nodes, token, own, postgres, postgres_hosts, false, Some(server)).await
 }
 
 /// Like [`join_agent`], for an external group (a group whose PostgreSQL servers are run by a hosting provider). The
@@ -70,7 +82,7 @@ pub async fn join_external_agent(
     server: &KeyRequest,
     hosts: &[String],
 ) -> Result<JoinedAgent, Error> {
-    join_as(nodes, token, own, server, hosts, true).await
+    join_as(nodes, token, own, server, hosts, true, None).await
 }
 
 async fn join_as(
@@ -80,6 +92,7 @@ async fn join_as(
     postgres: &KeyRequest,
     postgres_hosts: &[String],
     external: bool,
+    take_over: Option<crate::v1::TakenOverServer>,
 ) -> Result<JoinedAgent, Error> {
     let order = JoinRequest {
         token_id: token.id().to_owned(),
@@ -88,6 +101,7 @@ async fn join_as(
         postgres_csr_pem: postgres.csr_pem.clone(),
         postgres_hosts: postgres_hosts.to_vec(),
         external,
+        take_over,
     };
     let answer = dial(nodes, token.pin())?.agents().join(patiently(order)).await?.into_inner();
     let identity = accept(token.pin(), own, answer.certificate_chain_pem, answer.cluster)?;

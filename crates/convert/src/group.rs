@@ -104,6 +104,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             let server = state.external_server(group);
             server.map(super::external::to_wire).unwrap_or_default()
         }),
+        taken_over: super::taken_over::to_wire(state, &group.name),
         features: features::of_group(state, group).into_iter().map(feature).collect(),
         only_zone: policy::only_zone(state, group).map(ToString::to_string).unwrap_or_default(),
         slow_statement_threshold: state.slow_statement_ms(&group.name).map(|ms| time::millis(ms.into())),

@@ -46,6 +46,7 @@ pub mod signed_record;
 pub mod sink_url;
 mod software;
 mod step_input;
+pub mod taken_over;
 mod tenant;
 pub mod traffic;
 pub mod typed;

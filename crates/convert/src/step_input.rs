@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use reeve_domain::backup::deleted::marker;
 use reeve_domain::backup::export::Export;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::restore::{Loaded, Purpose, Restore, Source, differences, repeats};
+use reeve_domain::backup::restore::{Loaded, Purpose, Restore, Source, differences, repeats, window};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::wal_archive::deleted_tenants;
 use reeve_domain::backup::{self, BackupRef, deleted};
@@ -91,12 +91,13 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
         }
         (Task::Verify(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::TimeDrill(drill), Goal::TakeBackup) => Input::TakeBackup(v1::TakeBackup {
-            point_in_time: Some(v1::PointInTime {
-                archive: Some(wal_archive::archive_ref(&drill.archive)),
-                time: drill.micros.map(time::from_micros),
-                or_end: drill.or_end,
-                is_survey: false,
-            }),
+            point_in_time: Some(point_in_time(
+                state,
+                &drill.take.backup.owner,
+                &drill.archive,
+                drill.micros,
+                drill.or_end,
+            )),
             ..take_backup(state, &drill.take)
         }),
         (Task::TimeDrill(drill), Goal::LoadDatabase) => {
@@ -125,12 +126,13 @@ fn of_task(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
         }
         (Task::Export(export), Goal::ExportDatabase) => export_input(operation, export),
         (Task::Past(past), Goal::OpenPast) => Input::ServePast(v1::ServePast {
-            point_in_time: Some(v1::PointInTime {
-                archive: Some(wal_archive::archive_ref(&past.archive)),
-                time: past.micros.map(time::from_micros),
-                or_end: past.or_end,
-                is_survey: false,
-            }),
+            point_in_time: Some(point_in_time(
+                state,
+                &past.database,
+                &past.archive,
+                past.micros,
+                past.or_end,
+            )),
             transfer: Some(transfer(operation)),
             duration: Some(time::millis(past.duration_ms)),
             database: past.database.to_string(),
@@ -263,12 +265,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         (Source::Archive { archive, micros, .. }, Goal::ListArchive) => list_archive(archive, *micros, false),
         (Source::Archive { archive, micros, take, or_end }, Goal::TakeBackup) => {
             Input::TakeBackup(v1::TakeBackup {
-                point_in_time: Some(v1::PointInTime {
-                    archive: Some(wal_archive::archive_ref(archive)),
-                    time: micros.map(time::from_micros),
-                    or_end: *or_end,
-                    is_survey: false,
-                }),
+                point_in_time: Some(point_in_time(state, &take.backup.owner, archive, *micros, *or_end)),
                 ..take_backup(state, take)
             })
         }
@@ -357,9 +354,28 @@ fn list_archive(archive: &backup::wal_archive::ArchiveRef, micros: Option<i64>, 
     Input::ListArchive(v1::PointInTime {
         archive: Some(wal_archive::archive_ref(archive)),
         time: micros.map(time::from_micros),
-        or_end: false,
         is_survey,
+        ..Default::default()
     })
+}
+
+/// The point from which a database is restored. `tenant` is the id that its tenant had then.
+fn point_in_time(
+    state: &State,
+    tenant: &TenantId,
+    archive: &backup::wal_archive::ArchiveRef,
+    micros: Option<i64>,
+    or_end: bool,
+) -> v1::PointInTime {
+    let at = micros.map(|micros| Stamp(micros.unsigned_abs() / 1_000));
+    let adopted = window::adopted_database(state, tenant, &archive.group, at);
+    v1::PointInTime {
+        archive: Some(wal_archive::archive_ref(archive)),
+        time: micros.map(time::from_micros),
+        or_end,
+        is_survey: false,
+        adopted_database: adopted.unwrap_or_default().to_owned(),
+    }
 }
 
 fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) -> v1::RestoreServer {

@@ -132,8 +132,8 @@ struct OpenPool {
     /// Cancelled when the pool is abandoned because its server may never answer again.
     abandoned: CancellationToken,
     gate: Arc<Gate>,
-    /// Whether an external provider runs the pool's server. Such a server is verified with the provider's CA, and
-    /// never with the cluster's root certificates.
+    /// See [`Resolution::is_external`]. Such a server is verified with its own CA, and never with the cluster's
+    /// root certificates.
     is_external: bool,
 }
 

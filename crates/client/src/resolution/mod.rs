@@ -104,7 +104,8 @@ impl Resolution {
         &self.home.read
     }
 
-    /// Whether an external provider runs the tenant's server.
+    /// Whether the tenant's server has a certificate that Reeve did not issue. That is so if an external provider runs
+    /// it, or if it has kept its certificate since Reeve took it over.
     pub fn is_external(&self) -> bool {
         self.home.is_external
     }

@@ -224,6 +224,8 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         lease_ms: replication.lease.wanted_ms,
         has_streams: false,
         has_new_streams: false,
+        shared_cluster_id: String::new(),
+        keeps_certificate: false,
         keep_data: false,
         switchover_target: match &replication.phase {
             Phase::Switchover { target } => target.to_string(),

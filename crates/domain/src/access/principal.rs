@@ -62,6 +62,9 @@ pub struct JoinToken {
     /// Whether the token is for an agent of an external group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    /// Whether the token is for an agent that takes over a running server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 /// The record of how and when a join token was used.
@@ -97,6 +100,9 @@ pub struct MintToken {
     /// Whether the token is for an agent of an external group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    /// Whether the token is for an agent that takes over a running server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 impl MintToken {
@@ -113,6 +119,17 @@ impl MintToken {
             spent: None,
             former: self.former,
             external: self.external,
+            take_over: self.take_over,
+        }
+    }
+
+    /// Checks that the agent is of the kind that its group needs.
+    pub fn check_kind(&self, state: &State) -> Result<(), Refusal> {
+        let name = self.group.as_ref().unwrap_or(&self.name);
+        match &self.region {
+            _ if self.role != Role::Agent => Ok(()),
+            Some(region) if self.take_over => group::taken_over::check(state, &self.name, region, name),
+            _ => group::external::check_kind(state, name, self.external),
         }
     }
 }
@@ -131,13 +148,7 @@ pub fn mint(state: &mut State, at: Stamp, command: MintToken) -> Result<Change, 
     if command.role == Role::Agent && command.region.is_none() {
         return Err(Refusal::field("region", "an agent's token names its region"));
     }
-    if command.role == Role::Agent {
-        group::external::check_kind(
-            state,
-            command.group.as_ref().unwrap_or(&command.name),
-            command.external,
-        )?;
-    }
+    command.check_kind(state)?;
     if let Some(missing) = command.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
@@ -203,6 +214,9 @@ pub struct RedeemToken {
     /// The agent manages an external server.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    /// The running server that the agent takes over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub take_over: Option<group::taken_over::Server>,
 }
 
 /// The endpoint at which the token was presented.
@@ -257,6 +271,7 @@ pub fn redeem(
         return Err(Refusal::TokenExpired);
     }
     group::external::check_token(token.external, command.external)?;
+    group::taken_over::check_token(state, &token, command.take_over.is_some())?;
     if let Some(spent) = &token.spent {
         if spent.csr_hash != command.csr_hash {
             return Err(Refusal::TokenUsed);
@@ -283,7 +298,7 @@ pub fn redeem(
     if token.role == Role::Agent {
         let region = token.region.clone().ok_or(Refusal::TokenInvalid)?;
         let group = token.group.clone().unwrap_or_else(|| token.name.clone());
-        group::enrol(state, &token.name, &region, &group, token.external)?;
+        group::enrol(state, &token.name, &region, &group, token.external, command.take_over)?;
     }
     let scope = Scope::of(token.tenants.clone());
     if enrollment::has_token(state, &redeemed.principal) {

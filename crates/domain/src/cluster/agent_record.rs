@@ -90,6 +90,9 @@ pub struct HostedGroup {
     /// reports that CA again after the registry is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalGroup>,
+    /// Set for a taken-over group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_over: Option<crate::group::taken_over::TakenOver>,
 }
 
 /// The data that a restored registry needs to resolve a tenant again.
@@ -279,6 +282,7 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
         StatementBody::Group(Box::new(HostedGroup {
             replication: state.replication.get(&group.name).cloned(),
             external: (state.external_groups.get(&group.name)).map(ExternalGroup::without_ca),
+            taken_over: state.taken_over.get(&group.name).cloned(),
             key_ring,
             group,
             region,

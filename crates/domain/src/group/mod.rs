@@ -19,6 +19,7 @@ pub mod primary_opening;
 pub mod replication;
 pub mod reverted;
 pub mod silence;
+pub mod taken_over;
 pub mod updates;
 pub mod usage;
 
@@ -37,6 +38,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::Support;
 use crate::tenant::Class;
+use crate::tenant::resolve::Trust;
 use crate::values::Name;
 
 /// A region: a legal jurisdiction in which tenants' data may be stored.
@@ -250,17 +252,37 @@ pub fn create_region(state: &mut State, region: Region) -> Result<Change, Refusa
     Ok(change)
 }
 
-/// Enrols an agent in a new or an existing group. The first agent determines whether the group is external.
+/// Enrols an agent in a new or an existing group. The first agent determines whether the group is external. `server`
+/// is the running server that the agent takes over.
 pub fn enrol(
     state: &mut State,
     agent: &Name,
     region: &Name,
     group: &Name,
     is_external: bool,
+    server: Option<taken_over::Server>,
 ) -> Result<(), Refusal> {
     if !state.regions.contains_key(region) {
         return Err(Refusal::RegionUnknown(region.clone()));
     }
+    let trust = Trust::of(state, group);
+    if let Some(server) = server {
+        taken_over::enrol(state, agent, region, group, server)?;
+    } else {
+        add_agent(state, agent, region, group, is_external)?;
+        taken_over::forget_certificate(state, agent, group);
+    }
+    taken_over::follow_trust(state, group, &trust);
+    Ok(())
+}
+
+fn add_agent(
+    state: &mut State,
+    agent: &Name,
+    region: &Name,
+    group: &Name,
+    is_external: bool,
+) -> Result<(), Refusal> {
     external::check_kind(state, group, is_external)?;
     if let Some(home) = state.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent)) {
         if &home.name != group {

@@ -188,8 +188,13 @@ pub(crate) fn check_can_adopt(state: &State, group: &Group, command: &Create) ->
     };
     let is_at_home = command.regions.first() == Some(&group.region);
     let needs_encryption = command.encrypted || encryption::is_required_at_home(state, &command.regions);
+    let mut members = state.replication.get(name).into_iter().flat_map(|r| r.regions.values());
+    let elsewhere = members.find(|region| !command.regions.contains(region)).map(|region| {
+        format!("group {name} has a member in region {region}; allow it with --allow-region {region}")
+    });
     let why = why
         .or_else(|| (!is_at_home).then(|| format!("group {name} is not in the tenant's home region")))
+        .or(elsewhere)
         .or_else(|| encryption::obstacle(state, group, needs_encryption));
     if let Some(why) = why {
         return Err(Refusal::field("group", why));

@@ -124,7 +124,7 @@ fn running_standbys<'a>(state: &State, group: &'a Group) -> Vec<&'a Name> {
     running.map(|member| &member.name).collect()
 }
 
-/// Call when a group gets a new primary, or its fence is lifted.
+/// Call when a group gets a new primary, its fence is lifted, or its server must change its certificate.
 pub(crate) fn await_group(state: &mut State, group: &Name) {
     begin(state, group, |opening, revision| opening.group = Some(revision));
 }

@@ -357,6 +357,11 @@ fn events(
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));
     }
     match &entry.command {
+        // Taking over an external group's server also revokes the group's former agents.
+        Command::RedeemToken(command) if command.take_over.is_some() => {
+            let changed = state.principals.values().filter(|known| known.modified == state.revision);
+            events.extend(changed.map(|known| Event::Access(known.id.clone())));
+        }
         Command::RedeemToken(_) | Command::RevokePrincipal { .. } => {
             if let AuditResource::Principal(id) = &change.resource {
                 events.push(Event::Access(id.clone()));

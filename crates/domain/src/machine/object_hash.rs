@@ -100,6 +100,10 @@ fn with_group_maps(state: &State, change: &Change, hash: Hash) -> Hash {
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
         None => hash,
     };
+    let hash = match group.and_then(|name| state.taken_over.get(name)) {
+        Some(record) => digest::of(&(ByteArray::new(hash), record)),
+        None => hash,
+    };
     let hash = match group.and_then(|name| state.wal_positions.get(name)) {
         Some(record) => digest::of(&(ByteArray::new(hash), record)),
         None => hash,

@@ -79,7 +79,7 @@ pub(super) fn unknown_for(state: &State, tenant: &Tenant, from: &Group, to: &Gro
     })
 }
 
-/// A group's values. `None` if the agent of an external group has not reported them.
+/// A group's values. `None` if the agent of an external or a taken-over group has not reported them.
 pub(crate) fn values(state: &State, group: &Group) -> Option<DatabaseSettings> {
     let of = |(name, default): (&str, &'static str)| {
         Some((name.to_owned(), value(state, group, name, default)?.to_owned()))
@@ -93,7 +93,7 @@ pub fn of_tenant<'a>(state: &'a State, tenant: &Tenant, name: &str) -> Option<&'
     value(state, state.group(&tenant.placement.group).ok()?, name, default)
 }
 
-/// A group's value of a setting. `None` if the agent of an external group has not reported it.
+/// A group's value of a setting. `None` if the agent of an external or a taken-over group has not reported it.
 fn value<'a>(state: &'a State, group: &'a Group, name: &str, default: &'a str) -> Option<&'a str> {
     if state.is_external(&group.name) {
         return state.external_server(group)?.settings.get(name).map(String::as_str);
@@ -109,5 +109,9 @@ fn value<'a>(state: &'a State, group: &'a Group, name: &str, default: &'a str) -
             wanted.map(|setting| setting.value.as_str())
         }
     };
-    Some(set.unwrap_or(default))
+    // A taken-over server has kept its own values, whatever Reeve's defaults are.
+    match state.is_taken_over(&group.name) {
+        true => set.or(reported.map(|status| status.running.as_str()).filter(|running| !running.is_empty())),
+        false => Some(set.unwrap_or(default)),
+    }
 }

@@ -125,6 +125,11 @@ fn check(
     if let Some(why) = both.find_map(|name| features::obstacle(state, name, Feature::PointInTimeRestore)) {
         return Err(why);
     }
+    if let Some(name) = [group, to].into_iter().find(|name| state.is_taken_over(name)) {
+        return Err(format!(
+            "group {name} was taken over, so its server may hold databases that are not tenants"
+        ));
+    }
     if state.databases_in(to) > 0 || is_reserved(state, to) || has_other_databases(state, to) {
         return Err(format!("group {to} is not empty"));
     }

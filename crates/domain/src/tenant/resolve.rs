@@ -56,7 +56,8 @@ pub struct Resolution {
     pub trust: Trust,
 }
 
-/// Which CA signs the certificate of a tenant's server: the cluster's CA, or the CA of an external provider.
+/// Which CA signs the certificate of a tenant's server: the cluster's CA, or the CA of an external provider. A
+/// taken-over server that keeps its certificate counts as a provider's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
     #[default]
@@ -70,7 +71,7 @@ impl Trust {
     pub fn of(state: &State, group: &Name) -> Trust {
         match state.external_groups.get(group) {
             Some(external) => Trust::Provider(external.ca.clone()),
-            None => Trust::Cluster,
+            None => state.kept_ca(group).map_or(Trust::Cluster, |ca| Trust::Provider(Some(ca.clone()))),
         }
     }
 
@@ -189,7 +190,8 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
 fn server_epoch(state: &State, group: &Group) -> Epoch {
     let external = state.external_groups.get(&group.name);
     let skipped = external.map_or(0, |external| external.agent_epochs);
-    Epoch(group.epoch.0.saturating_sub(skipped))
+    let offset = state.taken_over.get(&group.name).map_or(0, |record| record.client_epoch_offset);
+    Epoch(group.epoch.0.saturating_sub(skipped).saturating_add_signed(offset))
 }
 
 fn replicas(state: &State, group: &Group, tenant: &TenantId) -> Option<Box<Replicas>> {

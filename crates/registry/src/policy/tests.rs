@@ -264,6 +264,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
             ttl_ms: 1_000,
             former: None,
             external: false,
+            take_over: false,
         })
     };
     let record = Command::AuditOnly(AuditOnly {
@@ -316,6 +317,7 @@ fn a_node_may_remove_only_itself_and_admit_only_its_successor() {
             ttl_ms: 1,
             former: former.map(NodeId),
             external: false,
+            take_over: false,
         })
     };
     for (command, may) in [

@@ -208,6 +208,7 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         ttl_ms: TOKEN_TTL.as_secs() * 1_000,
         former: None,
         external: false,
+        take_over: false,
     };
     // A new leader stamps its first entries with the last timestamp in the log, not with the current time. A token's
     // lifetime starts at the timestamp of its entry, so after a long outage a new token can already be expired.

@@ -460,7 +460,8 @@ mod tests {
             reeve_domain::group::Region { name: name("vn"), display_name: String::new() },
         );
         for agent in ["old", "silent", "heard"] {
-            reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent), false).unwrap();
+            reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent), false, None)
+                .unwrap();
         }
         let heartbeat = |seen| reeve_domain::group::liveness::HeartbeatSample {
             seen: Stamp(seen),

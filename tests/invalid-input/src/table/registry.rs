@@ -127,6 +127,7 @@ fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
     let mut agent = json!({"tokenId": id, "tokenSecret": secret, "csrPem": csr});
     agent["postgresCsrPem"] = csr.into();
     agent["postgresHosts"] = json!(["db.example"]);
+    agent["takeOver"] = json!({"systemIdentifier": "7301"});
     vec![
         RpcSpec {
             call: "AccessService/Enroll",
@@ -168,6 +169,10 @@ fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
                 ("postgres_hosts", FieldKind::Many(32)),
                 ("postgres_hosts[]", HOST),
                 ("external", FieldKind::Flag),
+                ("take_over", FieldKind::Part(None)),
+                ("take_over.system_identifier", NEVER),
+                ("take_over.server_ca_pem", EMPTY_OR_NOT),
+                ("take_over.agent", FieldKind::Unread),
             ],
         },
         RpcSpec {
@@ -318,6 +323,7 @@ fn access(csr: &str) -> Vec<RpcSpec> {
                 ("tenants", ANY),
                 ("tenants[]", NEVER),
                 ("external", FieldKind::Flag),
+                ("take_over", FieldKind::Flag),
                 ("ttl", FieldKind::Length(|seconds, nanos| is_length(seconds, nanos) && seconds > 0)),
             ],
         },

@@ -291,6 +291,7 @@ impl StatefulCases<'_> {
                 postgres_csr_pem: self.world.csr.clone(),
                 postgres_hosts: vec![host.to_owned()],
                 external: false,
+                take_over: None,
             };
             self.refused(name, expect, agents.join(request)).await?;
         }

@@ -262,6 +262,7 @@ impl Cluster {
             ttl_ms: 60_000,
             former: None,
             external: false,
+            take_over: false,
         });
         self.say(1, entry(Actor::Controller, None, mint)).await.outcome.unwrap();
         let redeem = Command::RedeemToken(RedeemToken {
@@ -275,6 +276,7 @@ impl Cluster {
             }),
             expect: JoinKind::Node,
             external: false,
+            take_over: None,
         });
         self.say(1, entry(Actor::Joiner, None, redeem)).await.outcome.unwrap();
     }

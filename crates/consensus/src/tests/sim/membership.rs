@@ -74,6 +74,7 @@ pub async fn join(world: &SimCluster) {
         ttl_ms: 20 * 3_600_000,
         former: None,
         external: false,
+        take_over: false,
     });
     let redeem = Command::RedeemToken(RedeemToken {
         id,
@@ -86,6 +87,7 @@ pub async fn join(world: &SimCluster) {
         }),
         expect: JoinKind::Node,
         external: false,
+        take_over: None,
     });
     if surely(world, mint, &format!("mint-{serial}")).await.is_none() {
         return;

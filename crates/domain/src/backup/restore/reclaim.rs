@@ -233,6 +233,8 @@ fn check_target(state: &State, create: &Create, name: &Name) -> Result<(), Refus
         Some("is fenced")
     } else if state.is_external(name) {
         Some("is an external server; use `reeve tenant import` there")
+    } else if state.is_taken_over(name) {
+        Some("is a taken-over server; use `reeve tenant import` there")
     } else {
         whole_server::is_reserved(state, name)
             .then_some("is taking over a lost group's server; wait for that")

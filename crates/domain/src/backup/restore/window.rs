@@ -23,6 +23,9 @@ const NAMED_MAX: usize = 4;
 pub struct Departure {
     pub group: Name,
     pub at: Stamp,
+    /// The name that the tenant's adopted database has in the group's WAL archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_database: Option<String>,
 }
 
 /// The period that a deleted tenant's database spent on one group.
@@ -34,6 +37,9 @@ pub struct Stay {
     pub group: Name,
     pub arrived: Stamp,
     pub left: Stamp,
+    /// The name that the tenant's adopted database has in the group's WAL archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_database: Option<String>,
 }
 
 /// One range of times to which a tenant can be restored.
@@ -307,13 +313,43 @@ pub(crate) fn has_left_since(state: &State, tenant: &TenantId, group: &Name, tim
     departures(state, tenant).iter().any(|left| left.group == *group && left.at >= time)
 }
 
+/// The name that a tenant's database has in a group's WAL archive at `time`, if it was adopted there. `id` is the id
+/// that the tenant had then. Without a time, the tenant's last stay on the group counts.
+pub fn adopted_database<'a>(
+    state: &'a State,
+    id: &'a TenantId,
+    group: &Name,
+    time: Option<Stamp>,
+) -> Option<&'a str> {
+    if !state.is_taken_over(group) {
+        return None;
+    }
+    if let Some(adoption) = state.adoption_on(id, group) {
+        return Some(&adoption.database);
+    }
+    // A tenant that has left and come back has an ordinary database the second time.
+    let stays: Vec<(Stamp, Option<&str>)> = if let Some(tenant) = state.tenants.get(id) {
+        let former = departures(state, id).iter().filter(|left| left.group == *group);
+        let present = (tenant.placement.group == *group).then_some((Stamp(u64::MAX), None));
+        former.map(|left| (left.at, left.adopted_database.as_deref())).chain(present).collect()
+    } else {
+        let all = deleted_tenants::stays(state, deleted_tenants::current_id(state, id)).iter();
+        let own = all.filter(|stay| stay.database == *id && stay.group == *group);
+        own.map(|stay| (stay.left, stay.adopted_database.as_deref())).collect()
+    };
+    let holding = stays.iter().find(|(left, _)| time.is_some_and(|time| time <= *left));
+    holding.or(stays.last())?.1
+}
+
 /// Records that a tenant has left this group.
 pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
+    let adoption = state.adoption_on(tenant, group).filter(|_| state.is_taken_over(group));
+    let adopted_database = adoption.map(|adoption| adoption.database.clone());
     // The tenant's database on its new group is named after the tenant, and has no old logins.
     state.adoptions.remove(tenant);
     crate::backup::edit(state, tenant, |catalog| {
         let group = group.clone();
-        catalog.departures.push(Departure { group, at });
+        catalog.departures.push(Departure { group, at, adopted_database });
         catalog.departures.drain(..catalog.departures.len().saturating_sub(DEPARTURES_MAX));
     });
 }

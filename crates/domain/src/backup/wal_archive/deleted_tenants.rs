@@ -51,6 +51,7 @@ pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
         group: group.clone(),
         arrived,
         left: left.unwrap_or(cut_off),
+        adopted_database: window::adopted_database(state, &tenant.id, group, left).map(str::to_owned),
     }));
     stays.retain(|stay| is_archived(state, stay));
     stays.drain(..stays.len().saturating_sub(STAYS_MAX));

@@ -72,6 +72,9 @@ pub struct GroupForecast {
     pub region: Name,
     pub primary: Name,
     pub is_external: bool,
+    /// The server may have had databases that are not tenants.
+    #[serde(default)]
+    pub is_taken_over: bool,
     /// The addresses of the members' PostgreSQL servers.
     pub addresses: Vec<String>,
     /// The members' agents that are not revoked.
@@ -194,6 +197,7 @@ fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -
         region: group.region.clone(),
         primary: group.primary.clone(),
         is_external: state.is_external(&group.name),
+        is_taken_over: state.is_taken_over(&group.name),
         addresses: addresses.collect(),
         agents: group.members.iter().map(|member| member.name.clone()).filter(is_valid).collect(),
         postgres: found.map(|found| found.postgres),

@@ -83,7 +83,8 @@ fn one(
 }
 
 fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: HostedGroup, fate: RestoreOutcome) {
-    let HostedGroup { mut group, region, mut replication, mut external, key_ring: _ } = hosting;
+    let HostedGroup { mut group, region, mut replication, mut external, mut taken_over, key_ring: _ } =
+        hosting;
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);
     }
@@ -95,6 +96,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
             group = known.clone();
             replication = None;
             external = None;
+            taken_over = None;
         }
         group.epoch = epoch;
         for removed in known.members.iter().filter(|m| !group.has_member(&m.name)) {
@@ -123,6 +125,10 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
     if let Some(external) = external {
         let external = external.with_ca_of(state, &group);
         state.external_groups.insert(group.name.clone(), external);
+    }
+    if let Some(taken_over) = taken_over {
+        state.external_groups.remove(&group.name);
+        state.taken_over.insert(group.name.clone(), taken_over);
     }
     let has_new_primary = known.is_some_and(|known| known.primary != group.primary);
     let name = group.name.clone();

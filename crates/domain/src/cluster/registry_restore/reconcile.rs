@@ -132,9 +132,10 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
-    // It is a conflict if the record and the snapshot name different primaries, unless a failover or a handover
-    // explains the difference.
-    let can_change_primary = hosting.replication.is_some() || hosting.external.is_some();
+    // It is a conflict if the record and the snapshot name different primaries, unless a failover, a handover or
+    // a takeover explains the difference.
+    let can_change_primary =
+        hosting.replication.is_some() || hosting.external.is_some() || hosting.taken_over.is_some();
     let has_failed_over = |known: &Group| can_change_primary && hosting.group.epoch > known.epoch;
     if let Some(known) =
         known.filter(|known| known.primary != hosting.group.primary && !has_failed_over(known))

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::cluster::version::RELEASE_0_4;
+use crate::cluster::version::{RELEASE_0_4, RELEASE_0_5};
 use crate::group::Group;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -140,10 +140,14 @@ fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> 
     });
     // Nodes of release 0.3 ignore `PLAIN_PASSWORDS`, and all nodes must give the same reason for a refusal.
     let is_known = |name: &str| name != PLAIN_PASSWORDS || state.cluster.version >= RELEASE_0_4;
-    match measured {
-        Some(server) => Some(feature.support(&|name| server.capabilities.contains(name) && is_known(name))),
-        None => Some(feature.support(&|_| false)).filter(|row| *row == feature.support(&|_| true)),
+    let mut row = match measured {
+        Some(server) => feature.support(&|name| server.capabilities.contains(name) && is_known(name)),
+        None => Some(feature.support(&|_| false)).filter(|row| *row == feature.support(&|_| true))?,
+    };
+    if feature == Feature::PointInTimeRestore && state.cluster.version >= RELEASE_0_5 {
+        row.reason.push_str("; a server that you run yourself can be taken over");
     }
+    Some(row)
 }
 
 impl Feature {

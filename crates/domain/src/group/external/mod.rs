@@ -203,16 +203,8 @@ pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
 }
 
 /// Makes a new group external.
-///
-/// A group claims its server by creating a role that is named after `cluster_id`. If a second group tries to claim the
-/// same server, it finds that role and fails. This works only if all external groups have the same `cluster_id`, so
-/// the id is copied from an existing external group. The cluster's own id may have changed in a restore.
 pub(super) fn create(state: &mut State, group: &Name) {
-    let first = state.external_groups.values().next();
-    let external = ExternalGroup {
-        cluster_id: first.map_or(&state.cluster.id, |first| &first.cluster_id).clone(),
-        ..ExternalGroup::default()
-    };
+    let external = ExternalGroup { cluster_id: state.shared_cluster_id(), ..ExternalGroup::default() };
     state.external_groups.insert(group.clone(), external);
 }
 

@@ -9,11 +9,12 @@ use crate::group::replication::{
     self, AUTOMATIC, Advance, CancelledSwitchover, Cause, Decision, HISTORY_MAX, Observation, Phase,
     Replication, Report, Requester, Transition,
 };
-use crate::group::{Group, config};
+use crate::group::{Group, config, taken_over};
 use crate::ids::Stamp;
 use crate::machine::operation;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::tenant::resolve::Trust;
 use crate::values::Name;
 
 /// The maximum length of a member's name. The member's replication slot is named with a prefix plus this name, and a
@@ -163,6 +164,7 @@ fn set_requester(state: &mut State, group: &Name, requester: Requester) {
 pub fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Result<Change, Refusal> {
     let action = command.action.clone();
     let (name, reason) = (command.group.clone(), command.reason.clone());
+    let trust = Trust::of(state, &name);
     let change = match state.is_external(&name) {
         true => handover::manage(state, at, actor, command)?,
         false => commands::manage(state, at, actor, command)?,
@@ -172,6 +174,7 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, command: Manage) -> Res
         set_requester(state, &name, Requester { actor, reason });
     }
     if let Action::RemoveMember(member) = action {
+        taken_over::follow_trust(state, &name, &trust);
         let principal = principal::agent_principal(state, &member);
         // A restored registry has no principal for a member that joined after its backup.
         if state.principals.contains_key(&principal) {

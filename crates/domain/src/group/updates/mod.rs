@@ -64,8 +64,9 @@ pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp)
     let can_take_over =
         |other: &&Name| *other != name && group.is_promotable(other) && replication.share_region(other, name);
     let successors: Vec<&Name> = present().map(|m| &m.name).filter(can_take_over).collect();
-    // A switchover would empty unlogged tables.
-    let may_switch = !successors.is_empty() && unlogged::is_absent(group, seen);
+    // A switchover would empty unlogged tables, and leave the clients of a taken-over server's old URLs behind.
+    let may_switch =
+        !successors.is_empty() && unlogged::is_absent(group, seen) && !state.is_taken_over(&group.name);
     if *name != group.primary || !may_switch || !group.primary_member().is_some_and(is_outdated) {
         return Some(Step::Restart(name));
     }

@@ -381,13 +381,16 @@ impl Command {
                 Description::new(OLDEST, "token.mint", requirement, effect)
                     .since_if(RELEASE_0_5, order.role != Role::Service && !order.tenants.is_empty())
                     .since_if(RELEASE_0_5, order.role.is_narrow())
+                    .since_if(RELEASE_0_5, order.take_over)
                     .detail(move || {
                         let kind = if order.external { "external " } else { "" };
-                        format!("{kind}{} {}", order.role.as_str(), order.name)
+                        let purpose = if order.take_over { ", to take over a server" } else { "" };
+                        format!("{kind}{} {}{purpose}", order.role.as_str(), order.name)
                     })
             }
-            Command::RedeemToken(_) =>
-                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain),
+            Command::RedeemToken(order) =>
+                Description::new(OLDEST, "token.redeem", Requirement::Token, Effect::Plain)
+                    .since_if(RELEASE_0_5, order.take_over.is_some()),
             Command::RevokePrincipal { .. } =>
                 Description::new(OLDEST, "principal.revoke", on_fleet(ChangeAccess), Effect::Plain),
 

@@ -188,6 +188,9 @@ pub struct State {
     /// The groups whose server is run by an external provider. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
+    /// The groups whose server Reeve has taken over. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub taken_over: OrdMap<Name, crate::group::taken_over::TakenOver>,
     /// The confirmations that the registry still awaits from each group's primary. Clients are sent to a primary only
     /// after its agent confirms that PostgreSQL admits them. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]

@@ -108,7 +108,7 @@ views! {
         certificates: _, ca: _, keys: _, key_failures: _,
         open: _, queued: _, ended: _, alerts_delivered: _, allowed_hosts: _, schemas: _, schema_chunks: _,
         regions: _, groups: _, group_configs: _, cordoned: _, offline_sites: _, shortages: _, silent: _,
-        replication: _, external_groups: _, wal_positions: _,
+        replication: _, external_groups: _, taken_over: _, wal_positions: _,
         audit_store: _, audit_regions: _, audit_verification: _,
         backup_stores: _, store_checks: _, store_copies: _, stores_without_registry: _,
         backup_policy: _, wal_archives: _,

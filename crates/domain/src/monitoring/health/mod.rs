@@ -355,7 +355,9 @@ fn isolated(
         return tell(Grade::Unknown, message.to_owned());
     };
     let of_server = state.findings.values().filter(|finding| {
-        finding.is_open() && finding.rule.is_of_external_servers() && finding.group == tenant.placement.group
+        let is_of_server =
+            finding.rule.is_of_external_servers() || finding.rule == isolation::Rule::Inherited;
+        finding.is_open() && is_of_server && finding.group == tenant.placement.group
     });
     let of_server: std::collections::BTreeSet<&str> = of_server.map(|finding| finding.rule.code()).collect();
     let except = match of_server.is_empty() {

@@ -52,7 +52,7 @@ fn preferred_group<'a>(state: &'a State, create: &Create, channel: &Name) -> Opt
         let software = group.primary_member().and_then(|primary| primary.facts.software.as_ref());
         (
             !hosts.contains(&group.name),
-            state.is_external(&group.name),
+            state.is_shared(&group.name),
             !used_regions.contains(&group.region),
             Reverse(software.map_or(0, |software| software.extensions.len())),
         )

@@ -52,11 +52,11 @@ pub struct TakenOver {
     pub database_settings: DatabaseSettings,
 }
 
-/// The group, if it is external and its agents can adopt databases. Spare agents count too: one that took over would
-/// not find the adopted databases.
+/// The group, if it is external or taken over, and its agents can adopt databases. Every member counts: one that
+/// became the primary would not find the adopted databases.
 pub fn capable_group<'a>(state: &'a State, name: &Name) -> Result<&'a Group, Refusal> {
     let group = state.group(name)?;
-    if !state.is_external(name) {
+    if !state.is_shared(name) {
         let why = format!(
             "{name} is not an external group, so it has no databases to adopt; `reeve tenant import` copies a \
              database from another server"

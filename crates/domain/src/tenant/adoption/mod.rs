@@ -1,4 +1,4 @@
-//! Adoption: a database on an external group becomes a tenant where it is, and keeps its name.
+//! Adoption: a database on an external or a taken-over group becomes a tenant where it is, and keeps its name.
 //!
 //! ```text
 //! adopt ─► open: the old logins work ─► seal ─► sealed: they are refused ─► move ─► an ordinary tenant

@@ -209,6 +209,13 @@ fn databases(state: &State, erasure: &Erasure, visits: &[Visit]) -> Vec<Entry> {
             "its backups, snapshots, WAL and logs hold the tenant's rows until the provider removes them",
         ));
     }
+    for name in erasure.groups.keys().filter(|name| state.is_taken_over(name)) {
+        entries.push(entry(
+            format!("other copies of the taken-over server of group {name}"),
+            Fate::NotChecked,
+            "backups, snapshots and logs that Reeve did not make may hold the tenant's rows",
+        ));
+    }
     entries
 }
 

@@ -62,7 +62,9 @@ fn of_lost(state: &State, tenant: &TenantId, restore: &Restore) -> Arrival {
         inherited: lost.and_then(|group| server_settings::values(state, group)).unwrap_or_default(),
         // A group without an entry has never had settings, or a restore of the registry has lost them.
         is_newer: lost.is_some_and(|group| {
-            !state.is_external(&group.name) && state.group_configs.contains_key(&group.name)
+            !state.is_external(&group.name)
+                && state.group_configs.contains_key(&group.name)
+                && server_settings::values(state, group).is_some()
         }),
         was_adopted: state.adoptions.contains_key(tenant),
     }

@@ -34,6 +34,7 @@ fn invite(number: u8, serials: &[u64]) -> Command {
         ttl_ms: 600_000,
         former: None,
         external: false,
+        take_over: false,
     })
 }
 

@@ -38,6 +38,7 @@ fn invite(world: &mut TestCluster, actor: &str, role: Role, who: &str) -> String
         ttl_ms: 600_000,
         former: None,
         external: false,
+        take_over: false,
     };
     by(world, actor, Command::MintToken(command));
     token

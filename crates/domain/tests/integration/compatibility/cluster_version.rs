@@ -40,6 +40,7 @@ fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Appl
         node: Some(node),
         expect: JoinKind::Node,
         external: false,
+        take_over: None,
     };
     world.propose_as(Actor::Joiner, Command::RedeemToken(command))
 }

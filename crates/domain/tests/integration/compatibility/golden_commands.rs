@@ -88,6 +88,7 @@ fn commands() -> Vec<Command> {
             ttl_ms: 600_000,
             former: None,
             external: false,
+            take_over: false,
         }),
         Command::RedeemToken(RedeemToken {
             id: token,
@@ -100,6 +101,7 @@ fn commands() -> Vec<Command> {
             }),
             expect: JoinKind::Node,
             external: false,
+            take_over: None,
         }),
         Command::RevokePrincipal { principal: "spiffe://hospital/person/vera".into() },
         Command::RemoveNode { node: NodeId(3) },
@@ -478,6 +480,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         _ => None,
     }));
     grown.extend(crate::fixture::external::commands());
+    grown.extend(crate::group::taken_over::commands());
     grown.extend(crate::monitoring::mutes::commands().into_iter().skip(1));
     let slow = vec![reeve_domain::group::policy::Edit::SlowStatements(Some(500))];
     grown.push(("SetGroupPolicy.slow_statements", crate::fixture::standbys::set_policy("vn-1", slow)));

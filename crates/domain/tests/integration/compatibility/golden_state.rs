@@ -59,6 +59,7 @@ fn busy() -> State {
         }),
         expect: JoinKind::Node,
         external: false,
+        take_over: None,
     };
     world.propose_as(Actor::Joiner, Command::RedeemToken(command));
     world.mint("00000000000c", Role::Service, "portal", None);
@@ -247,6 +248,8 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         erasures: _,
         // Covered in `group::external_groups`.
         external_groups: _,
+        // Covered in `group::taken_over`.
+        taken_over: _,
         // Covered by the log in `replay.rs`.
         masks: _,
         incidents: _,

@@ -53,6 +53,7 @@ pub fn joins(world: &mut TestCluster) {
             node,
             expect: JoinKind::Node,
             external: false,
+            take_over: None,
         };
         world.propose_as(Actor::Joiner, Command::RedeemToken(command));
     };
@@ -76,6 +77,7 @@ pub fn joins(world: &mut TestCluster) {
             ttl_ms: 600_000,
             former: None,
             external: false,
+            take_over: false,
         };
         change(&mut command);
         Command::MintToken(command)

@@ -12,4 +12,5 @@ pub mod replication;
 pub mod reverted;
 pub mod silence;
 pub mod standbys;
+pub mod taken_over;
 pub mod usage;

@@ -15,6 +15,7 @@ use reeve_domain::{Actor, Command, OperationId, Refusal, Stamp};
 use crate::backup::fixture::{HOUR, LOADED_VERSION, announce, assert_refused, tenant};
 use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
+use crate::group::taken_over::mark_taken_over;
 
 /// A cluster whose group vn-1 is lost and fenced. vn-1 has the tenants cho-ray (1) and bach-mai (2), and a WAL archive
 /// that reaches the present. vn-2 is empty.
@@ -223,7 +224,7 @@ fn recovery_into_an_empty_group_restores_the_entire_server() {
 #[test]
 fn tenants_are_recovered_one_by_one_if_the_target_server_cannot_be_replaced() {
     type Setup = fn(&mut TestCluster);
-    let cases: [(&str, &[u64], Setup); 5] = [
+    let cases: [(&str, &[u64], Setup); 7] = [
         ("only some tenants", &[1, 1], |_| {}),
         ("is not empty", &[], |world| {
             world.create(7, "hue", "vn", None);
@@ -238,6 +239,8 @@ fn tenants_are_recovered_one_by_one_if_the_target_server_cannot_be_replaced() {
             let group = world.state.groups.get_mut(&name("vn-2")).unwrap();
             group.members[0].facts.steps.remove("restore_server");
         }),
+        ("group vn-1 was taken over", &[], |world| mark_taken_over(world, "vn-1")),
+        ("group vn-2 was taken over", &[], |world| mark_taken_over(world, "vn-2")),
         ("has run this server before", &[], |world| {
             let archived = report(world, "vn-2", &[]);
             send(world, archived);

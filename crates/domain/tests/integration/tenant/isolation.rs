@@ -142,11 +142,15 @@ fn an_instance_wide_finding_blocks_tenants_only_if_it_is_critical() {
         let everybodys = found(rule, None, "x");
         assert_eq!(everybodys.bars(&id(1)), rule.severity() == Severity::Critical, "{rule}");
         let own = found(rule, Some(1), "x");
-        assert_eq!([own.bars(&id(1)), own.bars(&id(2))], [rule != Rule::OldLogin, false], "{rule}");
+        assert_eq!(
+            [own.bars(&id(1)), own.bars(&id(2))],
+            [!matches!(rule, Rule::OldLogin | Rule::Inherited), false],
+            "{rule}"
+        );
         assert_eq!(Rule::parse(rule.code()), Some(rule));
     }
     let codes: std::collections::BTreeSet<_> = Rule::ALL.map(Rule::code).into();
-    assert_eq!(codes.len(), 18);
+    assert_eq!(codes.len(), 19);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use reeve_domain::access::principal::{
     JoinKind, MintToken, NodeAddresses, RedeemToken, RedeemedToken, TOKEN_TTL_MS_MAX,
 };
 use reeve_domain::access::role::{Action, Role};
+use reeve_domain::group::taken_over;
 use reeve_domain::ids::TokenId;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, NodeId, Refusal, State, digest};
@@ -58,6 +59,7 @@ impl PresentedToken {
             node: None,
             expect,
             external: false,
+            take_over: None,
         }))
     }
 
@@ -71,6 +73,12 @@ impl PresentedToken {
     /// Sets whether a joining agent manages an external server.
     pub(crate) fn external(mut self, is_external: bool) -> PresentedToken {
         self.0.external = is_external;
+        self
+    }
+
+    /// Sets the running server that a joining agent takes over.
+    pub(crate) fn taking_over(mut self, server: Option<taken_over::Server>) -> PresentedToken {
+        self.0.take_over = server;
         self
     }
 
@@ -110,6 +118,7 @@ pub(crate) async fn authorize_rejoin(
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
         external: false,
+        take_over: false,
     };
     ctx.propose(call, permit, Intent::new(Command::MintToken(command))).await?;
     Ok(Some(former))

@@ -6,8 +6,8 @@ use std::time::Duration;
 use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::access::principal::{self, JoinKind, MintToken};
 use reeve_domain::access::role::{self as rules, Action, Role};
-use reeve_domain::group::external;
 use reeve_domain::group::replication::failover;
+use reeve_domain::group::{external, taken_over};
 use reeve_domain::ids::TokenId;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, TenantId};
@@ -45,19 +45,22 @@ impl AccessService for AccessHandler {
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let state = self.ctx.state_with(&call, |state| knows_all(state, &wire.tenants)).await?;
+        let state = match wire.role() {
+            // An older State may lack the takeover that gives an invitation its consequences.
+            v1::Role::Agent => self.ctx.read(&call, ReadConsistency::Linearizable).await?.state,
+            _ => self.ctx.state_with(&call, |state| knows_all(state, &wire.tenants)).await?,
+        };
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let token = generate::join_token(&state)?;
         let order = order(&state, &grant, &wire, &token)?;
         let permit = grant.permit(&state, None)?;
-        if check_new_member(&state, &order).is_err() {
-            let newest = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
-            check_new_member(&newest.state, &order).map_err(|refusal| convert::refusal(&refusal))?;
-        }
+        check_new_member(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;
+        let group = (order.role == Role::Agent).then(|| order.group.as_ref().unwrap_or(&order.name));
+        let consequences = group.map(|group| taken_over::invitation_consequences(&state, group, &order.name));
         let command = Command::MintToken(order);
         super::identity::check_escalation(&call, &command)?;
-        let answered =
-            self.ctx.propose_or_dry_run(&call, permit, Intent::new(command), wire.validate_only).await?;
+        let intent = Intent::new(command).with_consequences(consequences.unwrap_or_default());
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Token(id) = &answered.answer else {
             return Err(status::unexpected_answer("a join token"));
         };
@@ -224,6 +227,13 @@ fn order(
     if !is_agent && wire.external {
         return Err(only("external", "agents").into());
     }
+    if !is_agent && wire.take_over {
+        return Err(only("take_over", "agents").into());
+    }
+    if wire.external && wire.take_over {
+        let why = "cannot be combined with external; an agent that takes a server over runs that server";
+        return Err(BadField::new("take_over", why).into());
+    }
     if (role.is_host() || role == Role::Admin) && !tenants.is_empty() {
         return Err(BadField::new("tenants", "cannot limit a node, an agent or an admin").into());
     }
@@ -238,6 +248,7 @@ fn order(
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(principal::TOKEN_TTL_MS_MAX),
         former: None,
         external: wire.external,
+        take_over: wire.take_over,
     })
 }
 
@@ -245,10 +256,9 @@ fn order(
 /// repeated when the token is redeemed.
 fn check_new_member(state: &State, command: &MintToken) -> Result<(), Refusal> {
     let name = command.group.as_ref().unwrap_or(&command.name);
-    if command.role == Role::Agent {
-        external::check_kind(state, name, command.external)?;
-    }
-    let group = state.groups.get(name);
+    command.check_kind(state)?;
+    // A takeover replaces the agents of an external group, and adds no member to them.
+    let group = state.groups.get(name).filter(|_| !(command.take_over && state.is_external(name)));
     let region = command.region.as_ref().filter(|region| state.regions.contains_key(*region));
     match group.filter(|group| !group.has_member(&command.name)).zip(region) {
         Some((group, region)) if command.external => external::check_spare(group, region),

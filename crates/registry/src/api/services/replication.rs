@@ -12,7 +12,7 @@ use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::group::replication::suspect::{MAY_BE_DAMAGED, Rebuilds, Wait};
 use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan, unlogged};
-use reeve_domain::group::reverted;
+use reeve_domain::group::{reverted, taken_over};
 use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
 use reeve_domain::relocation::unknown_databases;
 use reeve_domain::stream::cdc::readiness;
@@ -82,6 +82,9 @@ pub(crate) async fn sync(
     let has_arriving = !reeve_domain::stream::cdc::handover::arriving(&state, &group.name).is_empty();
     topology.has_new_streams =
         has_last_events || has_arriving || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
+    topology.shared_cluster_id =
+        state.taken_over.get(&group.name).map(|record| record.cluster_id.clone()).unwrap_or_default();
+    topology.keeps_certificate = state.kept_ca(&group.name).is_some();
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
     // A standby that does not meet an encryption requirement must not receive data. Leave it out of the list of
     // peers, because a member accepts replication connections only from the peers in its list.
@@ -278,6 +281,7 @@ pub(crate) async fn manage(
     if may_lose_unlogged {
         consequences.extend(unlogged::consequence(&state, group, &view.seen));
     }
+    consequences.extend(taken_over::consequence(&state, group, &action).filter(|_| !is_repeated));
     let command = Manage { group: name.clone(), action, reason };
     let intent = Intent::new(Command::ManageReplication(command)).once(key).with_consequences(consequences);
     let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;

@@ -82,6 +82,7 @@ async fn join_agent(world: &TestNode, name: &str) -> Channel {
         postgres_csr_pem: request().csr_pem,
         postgres_hosts: vec!["127.0.0.1".into()],
         external: false,
+        take_over: None,
     });
     let joined = joined.await.unwrap().into_inner();
     assert_eq!((joined.agent.as_str(), joined.group.as_str(), joined.region.as_str()), (name, name, "vn"));

@@ -74,6 +74,7 @@ impl TestRegistry {
                 ttl_ms: 1_000,
                 former: None,
                 external: false,
+                take_over: false,
             }));
         }
         world.ask(Command::AuditOnly(AuditOnly {

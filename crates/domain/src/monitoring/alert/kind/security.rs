@@ -37,7 +37,7 @@ declare! {
 
     IsolationFindingWarning {
         when: "A check found an unexpected object or setting that exposes no data yet. F16, an adopted database that \
-            is not sealed, raises no alert",
+            is not sealed, and F17, a taken-over server's own configuration, raise no alert",
         runbook: "data-exposed.md#an-isolation-finding",
         registry: RegistryRule {
             since: OLDEST,
@@ -54,7 +54,7 @@ declare! {
         },
         prometheus: &[PrometheusRule {
             program: Program::Registry,
-            expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!="F16"}) > 0"#,
+            expr: r#"max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!~"F16|F17"}) > 0"#,
             delay_ms: 5 * MINUTE,
             severity: Severity::Warning,
             summary: "Tenant isolation is weakened in {{ $labels.region }} of {{ $labels.job }}",

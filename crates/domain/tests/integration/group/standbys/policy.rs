@@ -310,3 +310,15 @@ fn a_clean_shutdown_of_the_primary_is_recorded_as_a_switchover() {
         assert_eq!(promotion.requester.is_some(), expected == Cause::Switchover);
     }
 }
+
+#[test]
+fn after_an_update_a_taken_over_primary_restarts_without_a_switchover() {
+    let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
+    report(&mut world, "vn-1", |status| status.programs_replaced = true);
+    let (primary, seen) = (name("vn-1"), healthy());
+    let group = world.state.groups[&primary].clone();
+    let step = updates::next(&world.state, &group, &seen, Stamp(0));
+    assert!(matches!(step, Some(updates::Step::SwitchOverTo(_))), "{step:?}");
+    crate::group::taken_over::mark_taken_over(&mut world, "vn-1");
+    assert_eq!(updates::next(&world.state, &group, &seen, Stamp(0)), Some(updates::Step::Restart(&primary)));
+}

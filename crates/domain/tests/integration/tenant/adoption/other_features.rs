@@ -2,8 +2,8 @@
 
 use reeve_domain::Stamp;
 use reeve_domain::backup::deleted::give_up::GiveUp;
-use reeve_domain::backup::restore::Recover;
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::{Recover, window};
 use reeve_domain::backup::{self, schedule};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked};
 use reeve_domain::machine::operation::Kind;
@@ -16,6 +16,7 @@ use reeve_domain::tenant::resolve;
 use super::*;
 use crate::backup::fixture::{HOUR, assert_refused};
 use crate::compliance::expect;
+use crate::group::taken_over;
 use crate::schema::migrations::fixture as rollouts;
 use crate::tenant::erase;
 
@@ -64,6 +65,47 @@ fn a_move_needs_a_sealed_tenant_and_ends_the_adoption_at_the_switch() {
     assert_eq!(world.finish(&moved), Status::Done);
     assert!(world.state.adoptions.is_empty() && world.state.left_databases.is_empty());
     assert_refused(start_release(&mut world, 1), "is not adopted");
+}
+
+#[test]
+fn an_adoption_outlasts_a_takeover_and_the_archive_keeps_the_databases_name_after_a_move() {
+    let archived = |world: &TestCluster, group: &str, time: Option<Stamp>| {
+        window::adopted_database(&world.state, &tenant(1), &name(group), time).map(str::to_owned)
+    };
+    let mut world = adopted();
+    assert_eq!(archived(&world, "rds", None), None);
+    taken_over::take_over(&mut world, "db", "rds", Some(external::PROVIDER_CA)).outcome.unwrap();
+    assert_eq!(resolve::of(&world.state, first(&world.state)).database(), DATABASE);
+    assert_eq!(archived(&world, "rds", None).as_deref(), Some(DATABASE));
+    let invited =
+        reeve_domain::group::taken_over::invitation_consequences(&world.state, &name("rds"), &name("db-2"));
+    assert!(invited[0].description.contains("the old logins of shop-1;"), "{invited:?}");
+
+    seal(&mut world);
+    let before = Some(Stamp(world.now));
+    let moved = start_move(&mut world).unwrap();
+    assert_eq!(world.finish(&moved), Status::Done);
+    for (group, time, expected) in
+        [("rds", before, Some(DATABASE)), ("rds", None, Some(DATABASE)), ("vn-1", before, None)]
+    {
+        assert_eq!(archived(&world, group, time).as_deref(), expected, "{group}");
+    }
+}
+
+#[test]
+fn a_taken_over_group_adopts_only_where_the_tenant_allows_every_members_region() {
+    let mut world = TestCluster::default();
+    world.found(&["vn", "eu"]);
+    taken_over::take_over(&mut world, "vn-1", "vn-1", None).outcome.unwrap();
+    world.add_standby("eu-1", "eu");
+    for agent in ["vn-1", "eu-1"] {
+        world.report_member(agent, capable).outcome.unwrap();
+    }
+    let mut start = adoption::adopt::Start { group: name("vn-1"), ..request(1, DATABASE) };
+    let refused = send(&mut world, AdoptionCommand::Adopt(Box::new(start.clone())));
+    assert_refused(refused, "has a member in region eu");
+    start.create.regions.push(name("eu"));
+    send(&mut world, AdoptionCommand::Adopt(Box::new(start))).unwrap();
 }
 
 #[test]

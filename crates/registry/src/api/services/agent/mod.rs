@@ -32,10 +32,17 @@ impl AgentService for AgentHandler {
         parse::csr("postgres_csr_pem", &wire.postgres_csr_pem)?;
         let hosts = hostnames::parse(wire.postgres_hosts)?;
         let named = hosts.join(",");
-        let request_parts = [wire.csr_pem.as_bytes(), wire.postgres_csr_pem.as_bytes(), named.as_bytes()];
+        let server = wire.take_over.as_ref().map(reeve_convert::taken_over::from_wire).transpose()?;
+        let mut request_parts =
+            vec![wire.csr_pem.as_bytes(), wire.postgres_csr_pem.as_bytes(), named.as_bytes()];
+        // A request that names another server or CA is no retry, and must not look as if it had been stored.
+        if let Some(server) = &wire.take_over {
+            request_parts.extend([server.system_identifier.as_bytes(), server.server_ca_pem.as_bytes()]);
+        }
         let shown =
             PresentedToken::parse(&wire.token_id, &wire.token_secret, &request_parts, JoinKind::Agent)?
-                .external(wire.external);
+                .external(wire.external)
+                .taking_over(server);
         // Check the host names before redeeming the token, so that a refused name does not use up the token.
         let state = self.ctx.state();
         if let Some((name, group)) = shown.is_for(&state) {

@@ -65,6 +65,7 @@ async fn join(node: &TestNode, token: &(String, String), host: &str, external: b
         postgres_csr_pem: request().csr_pem,
         postgres_hosts: vec![host.into()],
         external,
+        take_over: None,
     };
     let mut agents = AgentServiceClient::new(node.channel_as_nobody());
     agents.join(join).await.map(drop)
@@ -323,4 +324,49 @@ async fn clients_get_the_providers_ca_with_a_limited_number_of_copies_per_messag
     let request = v1::GetGroupRequest { group: "rds".into(), ..Default::default() };
     let group = groups.get_group(request).await.unwrap().into_inner().group.unwrap();
     assert!(group.external.unwrap().server_ca_pem == new);
+}
+
+#[tokio::test]
+async fn a_takeover_converts_the_group_and_its_first_standby_has_consequences() {
+    let node = TestNode::founded().await;
+    let _acting = join_external(&node, "rds-1").await;
+    let mut access = AccessServiceClient::new(node.channel_as(ADMIN));
+    let taking_over =
+        |external| v1::CreateJoinTokenRequest { take_over: true, ..invitation("db", "rds", external) };
+    assert_refused(access.create_join_token(taking_over(true)).await, "cannot be combined");
+
+    let ca = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let server =
+        v1::TakenOverServer { system_identifier: "7".into(), server_ca_pem: ca.into(), agent: "db".into() };
+    let (token_id, token_secret) = token(&node, taking_over(false)).await;
+    let join = v1::JoinRequest {
+        token_id,
+        token_secret,
+        csr_pem: request().csr_pem,
+        postgres_csr_pem: request().csr_pem,
+        postgres_hosts: vec!["writer.example".into()],
+        external: false,
+        take_over: Some(server.clone()),
+    };
+    AgentServiceClient::new(node.channel_as_nobody()).join(join).await.unwrap();
+
+    let mut groups = GroupServiceClient::new(node.channel_as(ADMIN));
+    let shown = groups.get_group(v1::GetGroupRequest { group: "rds".into(), ..Default::default() }).await;
+    let shown = shown.unwrap().into_inner().group.unwrap();
+    assert_eq!((shown.external, shown.taken_over), (None, Some(server)));
+    let topology = sync(&node, "db", MemberRole::Primary).await.topology.unwrap();
+    assert!(topology.keeps_certificate && !topology.shared_cluster_id.is_empty());
+
+    let own = v1::MemberFacts { external: None, replication: true, ..facts(String::new()) };
+    let _agent = FakeAgent::dial_as(channel_of(&node, "db"), own).await.unwrap();
+    wait_for(&node, |state| state.groups.values().any(|group| group.members[0].facts.replication)).await;
+    let standby = || invitation("db-2", "rds", false);
+    let refused = access.create_join_token(standby()).await.unwrap_err();
+    assert_eq!(
+        reeve_proto::error::info(&refused).reason,
+        reeve_proto::error::Reason::ConsequencesNotAccepted
+    );
+    let accepted = reeve_proto::review::Accepted::parse("old_urls,server_certificate");
+    let accepting = reeve_proto::review::accepting(tonic::Request::new(standby()), &accepted);
+    access.create_join_token(accepting).await.unwrap();
 }

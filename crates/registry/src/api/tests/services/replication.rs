@@ -38,6 +38,7 @@ pub(in crate::api::tests) async fn join_standby(node: &TestNode, name: &str) {
         postgres_csr_pem: request().csr_pem,
         postgres_hosts: vec!["127.0.0.1".into()],
         external: false,
+        take_over: None,
     };
     AgentServiceClient::new(node.channel_as_nobody()).join(join).await.unwrap();
 }

@@ -38,6 +38,11 @@ pub struct JoinToken {
     /// If the group already exists, the agent joins it as a spare agent.
     #[arg(long)]
     external: bool,
+    /// For an agent: it takes over a running PostgreSQL server
+    ///
+    /// The group must be new, or be the external group of that server.
+    #[arg(long, conflicts_with = "external")]
+    take_over: bool,
     /// Except for a node, an agent or an admin: the tenants that it may access; all tenants by default
     #[arg(long, value_delimiter = ',', value_name = "TENANTS")]
     tenant: Vec<String>,
@@ -123,15 +128,19 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
         }),
         validate_only: args.trial.dry_run,
         external: args.external,
+        take_over: args.take_over,
     };
     let made = session.api()?.access().create_join_token(session.ask(request)).await?.into_inner();
     let expire_time = time(made.expire_time);
     if let Some(group) = group
         && let Ok(Some(existing)) = crate::commands::group::get(&group, session).await
+        && !(args.take_over
+            && existing.taken_over.as_ref().is_some_and(|server| server.agent == existing.primary))
     {
-        let role = match args.external {
-            true => "a spare for",
-            false => "a standby and clones all data of",
+        let role = match (args.external, args.take_over) {
+            (true, _) => "a spare for",
+            (_, true) if existing.taken_over.is_none() => "the replacement of",
+            _ => "a standby and clones all data of",
         };
         let primary = existing.primary;
         session.print_note(&format!("group {group} exists, so the agent joins it as {role} {primary}"));

@@ -100,8 +100,9 @@ pub(super) const CODES: &[Row] = &[
     (
         "PITR_UNSUPPORTED",
         "This host cannot use the WAL archive: pgBackRest is missing or too old, PostgreSQL has another major \
-         version, or the server has a tablespace.",
-        "Install what the message names, or restore a backup.",
+         version, or a tablespace was created after the base backup. A whole server cannot be recovered with any \
+         tablespace.",
+        "Install what the message names, recover with --logical, or restore a backup.",
     ),
     (
         "COMMAND_FAILED",

@@ -12,7 +12,7 @@ use crate::session::Session;
 /// Restart a group's PostgreSQL, and apply the settings that need a restart
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. A primary that has unlogged tables restarts in place instead, which keeps their rows. If a limit such as max_connections is being lowered, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
+    after_help = "Examples:\n  reeve group restart vn-1\n  reeve group restart vn-1 --reason 'new shared_buffers' --no-wait\n\nEvery connection to the group is closed. Standbys restart first, one at a time; then the primary switches over to one of them and restarts. A primary that has unlogged tables restarts in place instead, which keeps their rows. So does the primary of a taken-over group, which keeps its old URLs working. If a limit such as max_connections is being lowered, the primary restarts first and stays the primary. If PostgreSQL does not start with a new setting, it starts with the previous value, and the exit code is 8."
 )]
 pub struct Restart {
     /// The group's name
@@ -37,6 +37,8 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     let mut statuses = answer.members.iter().filter_map(|member| member.status.as_ref());
     let order = if statuses.any(|status| status.lowers_limits) {
         ": the primary first, because a limit is being lowered, then the standbys one at a time"
+    } else if is_rolling && is_taken_over(&group, session).await {
+        ": the standbys one at a time, then the primary in place, because its server was taken over"
     } else if is_rolling {
         match status::replication_now(session, &group).await.ok().and_then(|status| status.has_unlogged) {
             Some(true) => {
@@ -85,4 +87,8 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
 
 fn rejections(config: &GroupConfig) -> impl Iterator<Item = (&Member, &Setting)> {
     config.rows().filter(|(_, setting)| setting.state == State::Rejected)
+}
+
+async fn is_taken_over(group: &str, session: &Session) -> bool {
+    super::get(group, session).await.ok().flatten().is_some_and(|group| group.taken_over.is_some())
 }

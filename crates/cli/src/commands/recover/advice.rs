@@ -223,6 +223,15 @@ impl<'a> Facts<'a> {
                 )),
                 _ => {}
             }
+            if group.is_taken_over && self.obstacle(group).is_none() {
+                notes.push(Note::new(
+                    format!(
+                        "{} was a taken-over server, and only its tenants are recovered, without their old logins",
+                        group.name
+                    ),
+                    "to bring back its other databases, see: reeve backup restore-server --help",
+                ));
+            }
         }
         if forecast.groups.iter().any(|group| self.obstacle(group).is_none() && !group.tenants.is_empty()) {
             notes.push(Note::new(

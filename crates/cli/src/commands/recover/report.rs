@@ -268,6 +268,7 @@ mod tests {
             region: Name::parse(region).unwrap(),
             primary: Name::parse(name).unwrap(),
             is_external: false,
+            is_taken_over: false,
             addresses: vec![format!("{name}.example:5432")],
             agents: vec![Name::parse(name).unwrap()],
             postgres: Some(15),

@@ -242,6 +242,13 @@ fn summary(visit: &Visit, observed: &Observed) -> Markup {
         },
         Err(_) => badge(Tone::Neutral, visit.t("not checked")),
     });
+    if let Some(server) = &group.taken_over {
+        let label = match server.server_ca_pem.is_empty() {
+            true => visit.t("taken over, with Reeve's certificate"),
+            false => visit.t("taken over, with its own certificate"),
+        };
+        parts.push(badge(Tone::Neutral, label));
+    }
     if group.cordoned {
         parts.push(badge(Tone::Neutral, visit.t("takes no new tenants")));
     }

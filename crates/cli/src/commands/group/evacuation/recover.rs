@@ -144,6 +144,11 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
             recovery.per_tenant_reason
         ));
     }
+    if lost.taken_over.is_some() {
+        session.print_note(&format!(
+            "only tenants are recovered; `reeve backup restore-server` brings back the other databases of {group}"
+        ));
+    }
     if !args.trial.dry_run {
         if args.wait.no_wait {
             return session.print(&evacuation::View::from(recovery));

@@ -33,10 +33,21 @@ pub struct Group {
     /// Set if a provider runs the server. `primary` then names the acting agent; the other agents are spares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalServer>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub taken_over: Option<TakenOver>,
     #[serde(flatten)]
     pub policy: GroupPolicy,
     #[serde(skip)]
     promotes_no_standby: bool,
+}
+
+/// A server that ran before Reeve took it over.
+#[derive(Clone, Debug, Serialize)]
+pub struct TakenOver {
+    pub agent: String,
+    pub system_identifier: String,
+    /// Whether the server uses the certificate that it had before, and not Reeve's.
+    pub keeps_certificate: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -75,6 +86,11 @@ impl From<v1::Group> for Group {
             promotes_no_standby: reeve_describe::group::promotes_no_standby(&group),
             external: ExternalServer::of(&group),
             class: plain(group.class().as_str_name(), "CLASS_"),
+            taken_over: group.taken_over.map(|server| TakenOver {
+                keeps_certificate: !server.server_ca_pem.is_empty(),
+                agent: server.agent,
+                system_identifier: server.system_identifier,
+            }),
             name: group.name,
             region: group.region,
             epoch: group.epoch,
@@ -139,6 +155,11 @@ impl Group {
             ("epoch", self.epoch.to_string()),
             ("databases", format!("{} of {}", self.databases, self.capacity)),
         ];
+        if let Some(server) = &self.taken_over {
+            let certificate = if server.keeps_certificate { "the server's own" } else { "Reeve's" };
+            summary.push(("server", format!("taken over on {}", server.agent)));
+            summary.push(("certificate", certificate.to_owned()));
+        }
         summary.extend(self.offline_limit_ms.map(|limit_ms| {
             let services = match self.offline_services.is_empty() {
                 true => "no services".to_owned(),
@@ -210,7 +231,8 @@ impl Show for Groups {
     }
 
     fn page(&self) -> Page {
-        let has_external = self.groups.iter().any(|group| group.external.is_some());
+        let has_kinds =
+            self.groups.iter().any(|group| group.external.is_some() || group.taken_over.is_some());
         let row = |group: &Group| {
             let count = |state: &str| group.members.iter().filter(|member| member.state == state).count();
             let unknown = match count("unknown") {
@@ -231,7 +253,8 @@ impl Show for Groups {
             ];
             match &group.external {
                 Some(external) => row.extend(["external".to_owned(), external.server.clone()]),
-                None if has_external => row.extend(["own".to_owned(), String::new()]),
+                None if group.taken_over.is_some() => row.extend(["taken over".to_owned(), String::new()]),
+                None if has_kinds => row.extend(["own".to_owned(), String::new()]),
                 None => {}
             }
             row
@@ -248,7 +271,7 @@ impl Show for Groups {
             wide("MEMBERS"),
             wide("POSTGRES"),
         ];
-        if has_external {
+        if has_kinds {
             columns.extend([col("KIND"), spare("SERVER")]);
         }
         table(columns, self.groups.iter().map(row))

@@ -1,4 +1,4 @@
-//! `reeve tenant adopt`: makes databases of an external server tenants, without copying them.
+//! `reeve tenant adopt`: makes databases of an external or a taken-over server tenants, without copying them.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ No row is copied, and applications go on with their old URL. The dry run also wo
 cannot be adopted are left out, and so are those that are tenants already, so the command can be repeated.
 `reeve tenant seal` then refuses the old logins, and `reeve tenant release` gives a database back.";
 
-/// Make existing databases of an external server tenants, where they are
+/// Make existing databases of an external or a taken-over server tenants, where they are
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct Adopt {
@@ -36,7 +36,7 @@ pub struct Adopt {
     names: Vec<String>,
     #[command(flatten)]
     selection: Selection,
-    /// The external group whose server has the databases; by default the only one
+    /// The external or taken-over group whose server has the databases; by default the only one
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     /// The schema channel whose migrations built the databases; by default the only one
@@ -94,7 +94,7 @@ pub async fn run(args: Adopt, session: &Session) -> Result<(), Failure> {
 async fn question(args: &Adopt, session: &Session) -> Result<v1::GetAdoptionPlansRequest, Failure> {
     let group = match &args.group {
         Some(group) => group.clone(),
-        None => only_external_group(session).await?,
+        None => only_shared_group(session).await?,
     };
     let channel = match &args.channel {
         Some(channel) => Ok(channel.clone()),
@@ -116,15 +116,18 @@ async fn question(args: &Adopt, session: &Session) -> Result<v1::GetAdoptionPlan
     Ok(v1::GetAdoptionPlansRequest { group, channel, schema_version, ..Default::default() })
 }
 
-async fn only_external_group(session: &Session) -> Result<String, Failure> {
+async fn only_shared_group(session: &Session) -> Result<String, Failure> {
     let groups = group::all(session, "").await?.groups;
-    let external = groups.into_iter().filter(|group| group.external.is_some());
-    let names: Vec<String> = external.map(|group| group.name).collect();
-    let what = "no external group was chosen";
+    // A server that was given back leaves a fenced group behind.
+    let is_shared =
+        |group: &v1::Group| group.external.is_some() || (group.taken_over.is_some() && !group.fenced);
+    let names: Vec<String> = groups.into_iter().filter(is_shared).map(|group| group.name).collect();
+    let what = "no external or taken-over group was chosen";
     match names.as_slice() {
         [name] => Ok(name.clone()),
         [] => Err(Failure::usage(what, "there is none yet").fix(
-            "add the server with `reeve host invite agent --external`, or try `reeve dev --postgres URL`",
+            "add a server that you run with `reeve host invite agent --take-over`, and a provider's with \
+             `reeve host invite agent --external`; or try `reeve dev --postgres URL`",
         )),
         _ => {
             Err(Failure::usage(what, format!("there are several: {}", names.join(", ")))

@@ -3,33 +3,16 @@
 //!
 //! The authorization code matches exhaustively on the enum, so the build fails if an RPC has no authorization rule.
 
+#[path = "../src/secret_fields.rs"]
+mod secret_fields;
 mod services;
 
 use std::{collections::HashMap, env, fmt::Write, fs, path::Path, path::PathBuf};
 
 use prost::Message;
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FileDescriptorSet};
 
-/// The fields that hold a secret. We do not mark them with Protobuf's `debug_redact` option. Clients compile the
-/// `.proto` files too, and some versions of protoc, such as Debian 12's, reject that option.
-const SECRETS: [&str; 16] = [
-    "bearer_token",
-    "client_key_pem",
-    "mask_key",
-    "nats_credentials",
-    "oidc_token",
-    "previous_signing_secret",
-    "routing_key",
-    "secret_url",
-    "secret_user",
-    "signing_secret",
-    "sink_url",
-    "other_secret_keys",
-    "password",
-    "token",
-    "token_secret",
-    "secret_key",
-];
+use secret_fields::is_secret_field;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=reeve");
@@ -79,17 +62,14 @@ fn without_bare_locations(mut set: FileDescriptorSet) -> FileDescriptorSet {
     set
 }
 
-fn is_secret(field: &FieldDescriptorProto) -> bool {
-    SECRETS.contains(&field.name())
-}
-
 fn messages(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
     let files = set.file.iter().filter(|file| file.package() == "reeve.v1");
     files.flat_map(|file| &file.message_type)
 }
 
 fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
-    messages(set).filter(|message| message.field.iter().any(is_secret))
+    messages(set)
+        .filter(|message| message.field.iter().any(|field| is_secret_field(message.name(), field.name())))
 }
 
 /// Generates a `Debug` impl for each message that has a secret. The impl prints the secret as `***`.
@@ -99,7 +79,7 @@ fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
         let mut fields = String::new();
         for field in &message.field {
             let name = field.name();
-            match is_secret(field) {
+            match is_secret_field(message.name(), name) {
                 true => write!(fields, ".field({name:?}, &\"***\")")?,
                 false => write!(fields, ".field({name:?}, &self.{name})")?,
             }

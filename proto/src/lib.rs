@@ -12,6 +12,7 @@ mod phases;
 mod redacted;
 pub mod review;
 mod rpc;
+mod secret_fields;
 pub mod server_ca;
 mod unary;
 pub mod values;
@@ -19,6 +20,7 @@ pub mod values;
 pub use canonical::CanonicalRequest;
 pub use phases::{Phase, phases};
 pub use rpc::{Rpc, Signature};
+pub use secret_fields::is_secret_field;
 
 /// The public API, one file per service.
 #[allow(clippy::all, missing_docs, reason = "generated")]

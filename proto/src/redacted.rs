@@ -54,8 +54,14 @@ mod tests {
             ),
             format!("{:?}", v1::CreateStreamRequest { signing_secret: secret(), ..Default::default() }),
             format!("{:?}", v1::UpdateStreamRequest { signing_secret: secret(), ..Default::default() }),
-            format!("{:?}", v1::CreateWebhookRequest { signing_secret: secret(), ..Default::default() }),
-            format!("{:?}", v1::UpdateWebhookRequest { signing_secret: secret(), ..Default::default() }),
+            format!(
+                "{:?}",
+                v1::CreateWebhookRequest { url: secret(), signing_secret: secret(), ..Default::default() }
+            ),
+            format!(
+                "{:?}",
+                v1::UpdateWebhookRequest { url: secret(), signing_secret: secret(), ..Default::default() }
+            ),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
             format!("{:?}", v1::UpdateStreamResponse { signing_secret: secret(), ..Default::default() }),
@@ -95,7 +101,7 @@ mod tests {
             format!("{:?}", v1::JoinRequest { token_secret: secret(), ..Default::default() }),
             format!("{:?}", v1::JoinNodeRequest { token_secret: secret(), ..Default::default() }),
             format!("{:?}", v1::RenewCaRequest { secret_key: secret(), ..Default::default() }),
-            format!("{:?}", v1::S3Keys { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::S3Keys { access_key: secret(), secret_key: secret() }),
             format!("{:?}", v1::GetBackupKeyResponse { secret_key: secret().into(), ..Default::default() }),
             format!("{:?}", v1::WalRepository { password: secret(), ..Default::default() }),
         ];
@@ -110,7 +116,7 @@ mod tests {
         assert_eq!(
             found.collect::<BTreeSet<_>>(),
             known.collect::<BTreeSet<_>>(),
-            "add a new secret field to SECRETS in build/main.rs, and its message to the list above"
+            "add a new secret field to SECRETS in secret_fields.rs, and its message to the list above"
         );
     }
 }

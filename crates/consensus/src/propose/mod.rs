@@ -286,6 +286,7 @@ impl Consensus {
             )
             | reeve_domain::Command::Cdc(
                 reeve_domain::stream::cdc::CdcCommand::Create(_)
+                | reeve_domain::stream::cdc::CdcCommand::CreateUnique(_)
                 | reeve_domain::stream::cdc::CdcCommand::Edit(_),
             )
             | reeve_domain::Command::Migration(reeve_domain::schema::migration::MigrationCommand::TryPush(

@@ -145,7 +145,7 @@ impl ApprovalReason {
         }
         // Name the CDC stream's sink in the summary. The request's fields contain the sink too, but they are
         // truncated for the approver, and long masking rules could push the sink out of view.
-        if let Command::Cdc(cdc::CdcCommand::Create(spec)) = command {
+        if let Command::Cdc(cdc::CdcCommand::Create(spec) | cdc::CdcCommand::CreateUnique(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }
         if let Command::Cdc(cdc::CdcCommand::Edit(order)) = command {

@@ -65,6 +65,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         region: args.region.unwrap_or_default(),
         tables: args.tables,
         signing_secret: String::new(),
+        unique: false,
         credentials: args.credentials.read(Some(&args.nats))?,
         validate_only: args.trial.dry_run,
     });

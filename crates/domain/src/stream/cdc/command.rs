@@ -9,7 +9,7 @@ use super::edit::{self, Edit};
 use super::report::{self, Report};
 use super::{Definition, PER_CHANNEL_MAX, PER_GROUP_MAX, Sink, Source, Spec, Stream, TABLES_MAX, status};
 use crate::audit::detail;
-use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_5};
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, StreamId, TenantId};
@@ -33,6 +33,8 @@ pub enum CdcCommand {
     /// An ended stream sends its sink a last event. This command removes the ended streams that failed to do so in
     /// time.
     Expire,
+    /// Like `Create`, but refused if the source has a stream to the same sink.
+    CreateUnique(Box<Spec>),
 }
 
 /// Changes one tenant's stream, or a channel's stream for all of its tenants.
@@ -57,6 +59,10 @@ impl CdcCommand {
     pub(crate) fn apply(self, state: &mut State, at: Stamp, actor: &str) -> Result<Change, Refusal> {
         match self {
             CdcCommand::Create(spec) => create(state, at, actor, *spec),
+            CdcCommand::CreateUnique(spec) => {
+                check_unique(state, &spec)?;
+                create(state, at, actor, *spec)
+            }
             CdcCommand::Manage(command) => manage(state, command),
             CdcCommand::Report(command) => Ok(report::apply(state, at, command)),
             CdcCommand::Edit(command) => edit::apply(state, *command),
@@ -68,9 +74,10 @@ impl CdcCommand {
     pub(crate) fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeTenant, ExportTenant};
         match self {
-            CdcCommand::Create(spec) => {
+            CdcCommand::Create(spec) | CdcCommand::CreateUnique(spec) => {
+                let since = if matches!(self, CdcCommand::Create(_)) { RELEASE_0_2 } else { RELEASE_0_5 };
                 let requirement = Requirement::Action(ExportTenant, spec.source.tenant());
-                Description::new(RELEASE_0_2, "cdc.create", requirement, Effect::CreatesStream(spec))
+                Description::new(since, "cdc.create", requirement, Effect::CreatesStream(spec))
                     .implies(&["tenant.export"])
                     .detail(move || spec.summary())
             }
@@ -197,6 +204,14 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<Chang
     let id = definition.spec.id.clone();
     state.cdc.definitions.insert(id, Arc::new(definition));
     Ok(change)
+}
+
+fn check_unique(state: &State, new: &Spec) -> Result<(), Refusal> {
+    let mut specs = state.cdc.definitions.values().map(|known| &known.spec);
+    match specs.find(|known| known.source == new.source && known.sink.url == new.sink.url) {
+        Some(known) => Err(Refusal::AlreadyExists(format!("stream {} to {}", known.id, known.sink.url))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn check_sink(state: &State, sink: &Sink) -> Result<(), Refusal> {

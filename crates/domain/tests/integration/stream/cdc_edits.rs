@@ -100,6 +100,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Cdc.applied", news(&id(3), 1, ReportBody::Applied(5))),
         ("Cdc.ended", news(&id(3), 2, ReportBody::Ended)),
         ("Cdc.expire", Command::Cdc(CdcCommand::Expire)),
+        ("Cdc.unique", Command::Cdc(CdcCommand::CreateUnique(Box::new(own(3))))),
     ]
 }
 

@@ -4,24 +4,13 @@
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use reeve_domain::consequence::Accepted;
 use reeve_domain::digest::{self, Hash};
-use reeve_proto::{Rpc, v1};
+use reeve_domain::stream::allowed_hosts::Destination;
+use reeve_proto::{Rpc, is_secret_field, v1};
 use serde_json::Value;
 
 /// The fields that are ignored, because they may differ when a request is repeated.
 const VOLATILE: [&str; 3] = ["request_id", "validate_only", "etag"];
-const SECRETS: [&str; 11] = [
-    "bearer_token",
-    "client_key_pem",
-    "nats_credentials",
-    "password",
-    "token",
-    "token_secret",
-    "secret_key",
-    "other_secret_keys",
-    "proof",
-    "routing_key",
-    "secret_user",
-];
+const MASK: &str = "***";
 /// The fields that are maps. `visit` does not look inside them, because the caller chooses their keys, and a key such
 /// as `token` is not a field name.
 const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
@@ -74,21 +63,14 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     value.sort_all_objects();
     let hash = digest::of_bytes(&[rpc.path().as_bytes(), &[0], value.to_string().as_bytes()]);
 
+    let origin = origin(rpc, &message, &value);
+    let request = super::descriptors::request(rpc).name();
     visit(&mut value, &|fields| {
-        let secrets = fields.iter_mut().filter(|(name, _)| SECRETS.contains(&name.as_str()));
-        secrets.for_each(|(_, secret)| *secret = "***".into());
+        let secrets = fields.iter_mut().filter(|(name, _)| is_secret_field(request, name));
+        secrets.for_each(|(_, secret)| *secret = MASK.into());
     });
-    // `sink_url` is where a change stream sends its rows. The approver must see that destination, but not the
-    // credentials in the URL.
-    if let Some(url) = value.get_mut("sink_url") {
-        let sink = super::sink::parse(url.as_str().unwrap_or_default());
-        *url = sink.map_or_else(|_| "***".to_owned(), |sink| sink.shown).into();
-    }
-    // Likewise, the approver sees only the scheme, host and port of a receiver of alerts.
-    if let Some(url) = value.get_mut("secret_url") {
-        let wire = message.transcode_to::<v1::CreateReceiverRequest>().ok();
-        let endpoint = wire.and_then(|wire| super::receiver::endpoint(&wire).ok());
-        *url = endpoint.map_or_else(|| "***".to_owned(), |endpoint| endpoint.target.origin()).into();
+    if let Some((field, origin)) = origin {
+        value[field] = origin.into();
     }
     let mut shown = value.to_string();
     // Never truncate a policy, because the approver must read all of it. A policy has its own size limit.
@@ -98,6 +80,46 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     }
     let reason = value["reason"].as_str().unwrap_or_default().to_owned();
     Some(Fields { hash, shown, reason })
+}
+
+/// The request's secret URL, as its field and the part that an approver must see: where the data would go.
+fn origin(rpc: Rpc, message: &DynamicMessage, value: &Value) -> Option<(&'static str, String)> {
+    match rpc {
+        Rpc::CdcCreateStream | Rpc::CdcUpdateStream => {
+            Some(("sink_url", super::sink::parse(value["sink_url"].as_str()?).ok()?.shown))
+        }
+        Rpc::WebhookCreateWebhook | Rpc::WebhookUpdateWebhook => {
+            Some(("url", Destination::parse(value["url"].as_str()?).ok()?.to_string()))
+        }
+        Rpc::AlertCreateReceiver if value.get("secret_url").is_some() => {
+            let wire = message.transcode_to::<v1::CreateReceiverRequest>().ok()?;
+            Some(("secret_url", super::receiver::endpoint(&wire).ok()?.target.origin()))
+        }
+        _ => None,
+    }
+}
+
+/// Hides the secrets that release 0.4 and earlier left in a stored [`Fields::shown`]. It works on the text, because
+/// JSON that was truncated cannot be parsed.
+pub(crate) fn of_stored(action: &str, shown: &str) -> String {
+    let field = match action.split_once('.') {
+        Some(("webhook", _)) => "url",
+        Some(("store", _)) => "access_key",
+        _ => return shown.to_owned(),
+    };
+    let key = format!("\"{field}\":\"");
+    let Some((before, rest)) = shown.split_once(&key) else {
+        return shown.to_owned();
+    };
+    let mut is_escaped = false;
+    let end = rest.find(|c: char| {
+        let is_end = c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        is_end
+    });
+    let (secret, after) = rest.split_at(end.unwrap_or(rest.len()));
+    let origin = Destination::parse(secret).map_or_else(|_| MASK.to_owned(), |to| to.to_string());
+    format!("{before}{key}{origin}{after}")
 }
 
 /// Turns [`Fields::shown`] into one line for each field. The reason is left out, because it is shown by itself.
@@ -181,6 +203,7 @@ fn visit(value: &mut Value, edit: &dyn Fn(&mut serde_json::Map<String, Value>)) 
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use prost_reflect::{Kind, MessageDescriptor, Value as Field};
 
     use super::*;
 
@@ -242,5 +265,76 @@ mod tests {
         };
         assert_eq!(enroll("one").shown, r#"{"token_secret":"***"}"#);
         assert_ne!(enroll("one").hash, enroll("two").hash);
+    }
+
+    /// The fields that sound like a secret, and hold none.
+    const PUBLIC: [&str; 5] =
+        ["page_token", "public_key", "wrapped_key", "AddStoreRequest.url", "StepReport.proof"];
+
+    fn sounds_secret(message: &str, name: &str) -> bool {
+        let has = ["secret", "password", "proof"].iter().any(|part| name.contains(*part));
+        let ends = ["token", "url", "uri", "dsn", "_key", "key_pem", "credentials"];
+        (has || ends.iter().any(|end| name.ends_with(*end)))
+            && !name.ends_with("_file")
+            && !PUBLIC.iter().any(|public| *public == name || *public == format!("{message}.{name}"))
+    }
+
+    /// One message for each field that sounds like a secret, at any depth, in which only that field is set.
+    fn with_each_secret(descriptor: &MessageDescriptor, depth: usize) -> Vec<DynamicMessage> {
+        let mut all = Vec::new();
+        for field in descriptor.fields().filter(|field| !field.is_map()) {
+            let is_secret = sounds_secret(descriptor.name(), field.name());
+            let values = match field.kind() {
+                Kind::String if is_secret => vec![Field::String("https://a.example/s3cr3t".into())],
+                Kind::Bytes if is_secret => vec![Field::Bytes(b"s3cr3t".to_vec().into())],
+                Kind::Message(inner) if depth > 0 => {
+                    with_each_secret(&inner, depth - 1).into_iter().map(Field::Message).collect()
+                }
+                _ => Vec::new(),
+            };
+            for value in values {
+                let mut message = DynamicMessage::new(descriptor.clone());
+                message.set_field(&field, if field.is_list() { Field::List(vec![value]) } else { value });
+                all.push(message);
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn no_request_shows_a_secret() {
+        let mut count = 0;
+        for rpc in Rpc::ALL.iter().copied() {
+            for request in with_each_secret(crate::api::request::descriptors::request(rpc), 5) {
+                let shown = of(rpc, &request.encode_to_vec()).unwrap().shown;
+                // Bytes are shown in Base64.
+                assert!(!shown.contains("s3cr3t") && !shown.contains("czNjcjN0"), "{rpc:?}: {shown}");
+                assert_ne!(of(rpc, &[]).unwrap().hash, of(rpc, &request.encode_to_vec()).unwrap().hash);
+                count += 1;
+            }
+        }
+        assert!(count > 30, "{count}");
+    }
+
+    #[test]
+    fn an_approver_sees_only_the_origin_of_a_webhook() {
+        let request =
+            v1::UpdateWebhookRequest { url: "https://a.example/s3cr3t".into(), ..Default::default() };
+        let shown = of(Rpc::WebhookUpdateWebhook, &request.encode_to_vec()).unwrap().shown;
+        assert_eq!(shown, r#"{"url":"https://a.example"}"#);
+        assert_eq!(of_stored("webhook.update", &shown), shown);
+    }
+
+    #[test]
+    fn the_secrets_that_an_earlier_release_stored_are_hidden() {
+        for (action, stored, expected) in [
+            ("webhook.create", r#"{"url":"https://a.example/?k=s3cr3t"}"#, r#"{"url":"https://a.example"}"#),
+            ("webhook.create", r#"{"url":"x\"s3cr3t","z":1}"#, r#"{"url":"***","z":1}"#),
+            ("webhook.update", r#"{"url":"https://a.example/s3 ... (9 more"#, r#"{"url":"***"#),
+            ("store.add", r#"{"keys":{"access_key":"s3cr3t"}}"#, r#"{"keys":{"access_key":"***"}}"#),
+            ("tenant.update", r#"{"labels":{"url":"a"}}"#, r#"{"labels":{"url":"a"}}"#),
+        ] {
+            assert_eq!(of_stored(action, stored), expected);
+        }
     }
 }

@@ -15,7 +15,8 @@ const NAMES_MAX: usize = 50;
 
 /// Returns the request's fields as JSON, and the lines of `Approval.details`.
 pub(super) fn of(state: &State, caller: &Caller, approval: &Approval) -> (String, Vec<String>) {
-    let (mut shown, mut lines) = (approval.request.fields.clone(), Vec::new());
+    let mut shown = fields::of_stored(&approval.request.action, &approval.request.fields);
+    let mut lines = Vec::new();
     if let Some(details) = &approval.request.details {
         let grant = policy::authorize_role(state, caller, Action::ReadOperation).ok();
         let is_own = approval.requester == **caller.id();

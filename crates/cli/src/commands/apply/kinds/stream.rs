@@ -351,6 +351,7 @@ impl Edit {
             validate_only,
             credentials: wanted.credentials.wire(),
             signing_secret: hidden::text(wanted.signing_secret.as_ref()),
+            unique: true,
         });
         let stream = session.api()?.cdc().create_stream(request).await?.into_inner().stream;
         if !validate_only {

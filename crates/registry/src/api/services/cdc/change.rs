@@ -67,7 +67,11 @@ pub(crate) async fn create(
         credentials,
         former_secret_until: None,
     };
-    let intent = Intent::new(Command::Cdc(CdcCommand::Create(Box::new(spec)))).once(key);
+    let order = match wire.unique {
+        true => CdcCommand::CreateUnique(Box::new(spec)),
+        false => CdcCommand::Create(Box::new(spec)),
+    };
+    let intent = Intent::new(Command::Cdc(order)).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
     let created =

@@ -70,20 +70,20 @@ pub(crate) async fn update(
     }
     let order =
         Edit { spec: request.spec(&ctx.node.authority, &state, &known.spec)?, base: known.edits.changed };
-    let (mut changed_fields, mut is_unchanged) = (Vec::new(), false);
+    let mut changed_fields = Vec::new();
     if wire.validate_only {
         let (old, new) = (&known.spec, &order.spec);
         let open = |spec: &Spec| Secrets::open(&ctx.node.authority, &id, &spec.secrets);
         changed_fields = open(old)?.changed_fields(&open(new)?)?;
         changed_fields.extend((old.mask != new.mask).then(|| "mask".to_owned()));
-        is_unchanged = changed_fields.is_empty() && old.sink == new.sink && old.tables == new.tables;
+        // Policies restrict changes, and this is none. Only an admin who may see the stream gets this far.
+        if changed_fields.is_empty() && old.sink == new.sink && old.tables == new.tables {
+            return request.response(ctx, &state, &id, state.revision);
+        }
     }
     let intent = Intent::new(Command::Cdc(CdcCommand::Edit(Box::new(order)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let outcome = outcome.await?;
-    if is_unchanged {
-        call.review.take();
-    }
     Ok(v1::UpdateStreamResponse {
         changed_fields,
         ..request.response(ctx, &outcome.state, &id, outcome.revision)?

@@ -122,6 +122,12 @@ async fn every_change_has_a_dry_run() {
     assert!(would.signing_secret.is_empty() && did.signing_secret.starts_with("whsec_"));
     let _ = dry_run_then_apply!(fleet.world, client.delete_stream(request!(DeleteStreamRequest)));
     assert_eq!(reason(&get(&fleet.admin, &stream).await.unwrap_err()), "STREAM_NOT_FOUND");
+
+    let unique = |slug| create(&fleet.admin, v1::CreateStreamRequest { unique: true, ..creation(slug, "") });
+    let (first, second, other) = tokio::join!(unique("dev"), unique("dev"), unique("prod"));
+    let refusals: Vec<Status> = [first, second].into_iter().filter_map(Result::err).collect();
+    assert!(refusals.len() == 1 && reason(&refusals[0]) == "ALREADY_EXISTS", "{refusals:?}");
+    assert_eq!(other.unwrap().tenant, "prod");
 }
 
 #[tokio::test]
@@ -280,4 +286,14 @@ async fn a_dry_run_names_the_hidden_values_that_differ() {
     let done =
         update(&fleet.admin, v1::UpdateStreamRequest { validate_only: false, ..rotation }).await.unwrap();
     assert!(done.signing_secret.is_empty() && done.stream.unwrap().overlap_end_time.is_some());
+
+    // A policy against exports refuses only a dry run that would change something.
+    fleet.apply("p", &forbid_on_prod("tenant.export")).await;
+    let current = first.replace('A', "B");
+    assert!(update(&fleet.admin, probe(&current)).await.unwrap().changed_fields.is_empty());
+    assert_refused(update(&fleet.admin, probe(&first)).await, "p");
+    let operator = fleet.person(v1::Role::Operator, "bob").await;
+    for guess in [&current, &first] {
+        assert_eq!(reason(&update(&operator, probe(guess)).await.unwrap_err()), "PERMISSION_DENIED");
+    }
 }

@@ -20,7 +20,7 @@ pub struct Export {}
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let mut sections = kinds::all();
-    super::observe(session, &mut sections).await?;
+    super::observe(session, &mut sections, true).await?;
     let document = document(&sections);
     for key in sections.iter().map(|section| section.key()).filter(|key| document.get(*key).is_none()) {
         session

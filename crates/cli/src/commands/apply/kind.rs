@@ -23,6 +23,8 @@ pub(super) trait Kind: Serialize + DeserializeOwned + JsonSchema + 'static {
     const UNLISTED: Unlisted;
     /// False if the section is one object.
     const IS_LIST: bool = true;
+    /// Whether an object has secrets, which only the dry run of its change can compare.
+    const HAS_SECRETS: bool = false;
 
     /// What identifies the object among those of its kind. It holds no secret.
     fn name(&self) -> String;
@@ -64,6 +66,8 @@ pub(super) struct Findings {
     /// Differences that only the registry can find, such as another secret.
     pub differences: Vec<Difference>,
     pub not_checked: Vec<String>,
+    /// The registry has found these differences, and refuses the change.
+    pub refusal: Option<Failure>,
 }
 
 /// A [`Change`] of any type.

@@ -10,6 +10,7 @@
 mod diff;
 pub(crate) mod export;
 mod files;
+mod hints;
 mod kind;
 mod kinds;
 mod plan;
@@ -31,7 +32,7 @@ use self::plan::Plan;
 use self::report::Report;
 use self::section::Section;
 use crate::args::dry_run::DryRunArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::session::Session;
 
 type Problems = crate::problems::Problems<files::Position>;
@@ -42,7 +43,7 @@ const HELP: &str = "Examples:
   reeve apply --schema > fleet.schema.json
 
 `reeve export` prints a file to start from. A field that a listed object omits returns to its default. Tenants, stores and backups are never deleted.
-Nothing changes unless all files pass the checks. Run the command again to finish after a failure. A dry run exits with 10 if the fleet differs from the files.";
+Nothing changes unless all files pass the checks. Run the command again to finish after a failure. A dry run exits with 10 if the fleet differs from the files, and otherwise with 9 if you may not compare a part of them.";
 
 /// Make the fleet match YAML files; never deletes a tenant, a store or a backup
 #[derive(Debug, Args)]
@@ -59,13 +60,17 @@ pub struct Apply {
 }
 
 pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
-    if args.print_schema {
-        return session.put_document(schema::text());
+    match args.print_schema {
+        true => session.put_document(schema::text()),
+        false => apply(args, session).await.map_err(hints::for_file),
     }
+}
+
+async fn apply(args: Apply, session: &Session) -> Result<(), Failure> {
     let mut sections = kinds::all();
     let name = files::name(&args.paths);
     files::read(&files::load(&args.paths)?, &mut sections).refuse(&name)?;
-    observe(session, &mut sections).await?;
+    observe(session, &mut sections, args.trial.dry_run).await?;
     let mut plan = Plan::of(&sections);
     let checked = run::check(session, &mut plan, args.trial.dry_run).await;
     // The files' own mistakes are worth reporting even if a check could not run.
@@ -77,10 +82,7 @@ pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         report.review = session.take_review().filter(|_| !plan.steps.is_empty());
         session.print(&report)?;
-        return match report.drift {
-            true => Err(Failure::new(Exit::Found, format!("the fleet differs from {name}"), "")),
-            false => Ok(()),
-        };
+        return report.verdict(&name);
     }
     if plan.steps.is_empty() {
         return session.print(&report);
@@ -92,6 +94,10 @@ pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
     ended
 }
 
-async fn observe(session: &Session, sections: &mut [Box<dyn Section>]) -> Result<(), Failure> {
-    try_join_all(sections.iter_mut().map(|section| section.observe(session))).await.map(drop)
+async fn observe(
+    session: &Session,
+    sections: &mut [Box<dyn Section>],
+    only_reads: bool,
+) -> Result<(), Failure> {
+    try_join_all(sections.iter_mut().map(|section| section.observe(session, only_reads))).await.map(drop)
 }

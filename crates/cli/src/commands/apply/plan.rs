@@ -21,6 +21,10 @@ pub(super) struct Plan {
     pub steps: Vec<Step>,
     pub kept: Vec<Kept>,
     pub not_checked: Vec<String>,
+    /// The listed objects that may differ, because the caller may not make the dry run that compares them.
+    pub uncompared: Vec<String>,
+    /// The keys of the files' sections that the caller may not read.
+    pub unread: Vec<&'static str>,
     /// Those that the registry's dry runs cannot find.
     pub consequences: Vec<Consequence>,
     pub problems: Problems,
@@ -66,6 +70,7 @@ pub(super) struct Step {
     pub is_deferred: bool,
     /// The step is checked even without differences, because its dry run may find some.
     pub is_probe: bool,
+    pub has_secrets: bool,
     /// The steps of a stage run concurrently, and only if all earlier stages have succeeded.
     pub stage: usize,
     pub change: Box<dyn AnyChange>,
@@ -110,6 +115,7 @@ impl Step {
             not_checked: Vec::new(),
             is_deferred: false,
             is_probe: false,
+            has_secrets: K::HAS_SECRETS,
             stage: 0,
             change,
         }
@@ -126,6 +132,7 @@ impl Step {
             not_checked: Vec::new(),
             is_deferred: false,
             is_probe: true,
+            has_secrets: false,
             stage: 0,
             change: Box::new(change),
         }

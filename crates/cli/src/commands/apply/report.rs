@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::diff::Difference;
 use super::plan::{Action, Kept, Plan, Step};
+use crate::failure::{Exit, Failure};
 use crate::output::{Page, Show, printable};
 use crate::session::ReviewView;
 
@@ -17,6 +18,8 @@ pub(super) struct Report {
     pub drift: bool,
     changes: Vec<Line>,
     unchanged: usize,
+    /// The listed objects and sections that may differ.
+    not_compared: Vec<String>,
     unlisted: Vec<Kept>,
     not_checked: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,15 +63,33 @@ impl Report {
         };
         let listed = plan.steps.iter().filter(|step| step.action != Action::Remove);
         let changed: BTreeSet<String> = listed.map(Step::subject).collect();
+        let uncompared: BTreeSet<&String> =
+            plan.uncompared.iter().filter(|one| !changed.contains(*one)).collect();
+        let unread = plan.unread.iter().map(|key| format!("the section {key}"));
         Report {
             dry_run,
             drift: !plan.steps.is_empty() || plan.kept.iter().any(|kept| kept.drift),
             changes: plan.steps.iter().map(line).collect(),
-            unchanged: plan.listed.saturating_sub(changed.len()),
+            unchanged: plan.listed.saturating_sub(changed.len() + uncompared.len()),
+            not_compared: uncompared.into_iter().cloned().chain(unread).collect(),
             unlisted: plan.kept.clone(),
             not_checked: plan.not_checked.clone(),
             review: None,
         }
+    }
+
+    /// How a dry run of the files `name` ends. It succeeds only if all of them were compared, and match.
+    pub fn verdict(&self, name: &str) -> Result<(), Failure> {
+        if self.drift {
+            return Err(Failure::new(Exit::Found, format!("the fleet differs from {name}"), ""));
+        }
+        if self.not_compared.is_empty() {
+            return Ok(());
+        }
+        let why =
+            format!("no difference was found, but you may not compare {}", some_names(&self.not_compared));
+        let failure = Failure::new(Exit::NeedsPerson, format!("the fleet may differ from {name}"), why);
+        Err(failure.fix("have an admin run the dry run"))
     }
 
     /// Records how a step ended, and returns that in words.
@@ -106,6 +127,7 @@ impl Report {
         parts.push(format!("{} unchanged", self.unchanged));
         let ended = |result: Outcome| self.changes.iter().filter(|line| line.result == result).count();
         for (count, label) in [
+            (self.not_compared.len(), "not compared"),
             (ended(Outcome::Failed), "failed"),
             (ended(Outcome::Pending), "pending"),
             (self.unlisted.iter().map(|kept| kept.names.len()).sum::<usize>(), "not in the files"),

@@ -2,6 +2,7 @@
 
 use reeve_client::v1::ErrorReason;
 
+use super::hints;
 use super::plan::{Action, Plan, Step};
 use super::report::Report;
 use crate::commands::tenant::apply::{AGAIN, AT_ONCE, is_about_row};
@@ -27,18 +28,31 @@ pub(super) async fn check(session: &Session, plan: &mut Plan, dry_run: bool) -> 
     results.sort_by_key(|(at, _)| *at);
     for (at, result) in results {
         let step = &mut plan.steps[at];
+        let result = result.and_then(|findings| {
+            step.differences.extend(findings.differences);
+            step.not_checked.extend(findings.not_checked);
+            findings.refusal.map_or(Ok(()), Err)
+        });
+        let is_denied = |failure: &Failure| failure.reason == Some(ErrorReason::PermissionDenied);
         match (result, &step.position) {
-            (Ok(findings), _) => {
-                step.differences.extend(findings.differences);
-                step.not_checked.extend(findings.not_checked);
+            (Ok(()), _) => {}
+            // A secret that the caller may not change must not block the other changes.
+            (Err(failure), _)
+                if is_denied(&failure) && step.differences.is_empty() && (dry_run || step.has_secrets) =>
+            {
+                let what = if step.has_secrets { "whether its secrets differ" } else { "whether it differs" };
+                step.not_checked
+                    .push(format!("{what}, because you may not change it: {}", one_line(&failure)));
+                plan.uncompared.push(step.subject());
             }
             // A role that may only read can still look for drift.
-            (Err(failure), _) if dry_run && failure.reason == Some(ErrorReason::PermissionDenied) => {
+            (Err(failure), _) if is_denied(&failure) && dry_run => {
+                let why = one_line(&failure);
                 step.not_checked
-                    .push("the registry's checks, because you may not make this change".to_owned());
+                    .push(format!("the registry's checks, because you may not make this change: {why}"));
             }
             (Err(failure), _) if is_outdated(step, &failure) => {
-                return Err(outdated(failure).doing("nothing was changed").fix(AGAIN));
+                return Err(outdated(failure).doing("nothing was changed"));
             }
             (Err(failure), Some(position)) if is_about_row(&failure) => {
                 plan.problems.add(position.clone(), format!("{}: {}", step.subject(), one_line(&failure)));
@@ -60,8 +74,13 @@ pub(super) async fn execute(session: &Session, steps: &[Step], report: &mut Repo
     let mut signals = Signals::catch()?;
     let ended = signals.or(stages(session, steps, report)).await;
     ended.map_err(|failure| {
-        let fix =
-            if failure.fix.is_empty() { AGAIN.to_owned() } else { format!("{}. Then {AGAIN}", failure.fix) };
+        let fix = match (failure.fix.as_str(), failure.exit) {
+            ("", Exit::Usage | Exit::NotFound | Exit::Conflict | Exit::RolledBack) => {
+                format!("correct the files or the fleet. Then {AGAIN}")
+            }
+            ("" | AGAIN, _) => AGAIN.to_owned(),
+            (fix, _) => format!("{fix}. Then {AGAIN}"),
+        };
         failure.doing("not all changes were made").fix(fix)
     })
 }
@@ -111,9 +130,9 @@ fn is_outdated(step: &Step, failure: &Failure) -> bool {
     }
 }
 
-/// Drops the registry's advice, such as to choose another name.
+/// Replaces the registry's advice, such as to choose another name.
 fn outdated(failure: Failure) -> Failure {
-    failure.doing("the fleet changed since the plan").fix("")
+    failure.doing("the fleet changed since the plan").fix(AGAIN)
 }
 
 fn located(step: &Step) -> String {
@@ -125,7 +144,7 @@ fn located(step: &Step) -> String {
 
 fn one_line(failure: &Failure) -> String {
     match failure.why.as_str() {
-        "" => failure.what.clone(),
-        why => format!("{}: {why}", failure.what),
+        "" => hints::with_fields(&failure.what),
+        why => hints::with_fields(&format!("{}: {why}", failure.what)),
     }
 }

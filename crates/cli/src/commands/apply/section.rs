@@ -24,8 +24,12 @@ pub(super) trait Section {
     /// Adds the objects of a file that has this section.
     fn read(&mut self, source: &Source, problems: &mut Problems);
 
-    /// Reads the fleet's objects. Missing permission is an error only if a file has this section.
-    fn observe<'a>(&'a mut self, session: &'a Session) -> LocalBoxFuture<'a, Result<(), Failure>>;
+    /// Reads the fleet's objects. Missing permission is an error only if the run would apply this section.
+    fn observe<'a>(
+        &'a mut self,
+        session: &'a Session,
+        only_reads: bool,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>>;
 
     fn plan(&self, plan: &mut Plan);
 
@@ -73,10 +77,14 @@ impl<K: Kind> Section for Objects<K> {
         }
     }
 
-    fn observe<'a>(&'a mut self, session: &'a Session) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    fn observe<'a>(
+        &'a mut self,
+        session: &'a Session,
+        only_reads: bool,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let read = K::observe(session).await;
-            let read = if self.listed.is_some() { read.map(Some) } else { if_allowed(read) };
+            let read = if self.listed.is_some() && !only_reads { read.map(Some) } else { if_allowed(read) };
             self.fleet =
                 read.map_err(|failure| failure.doing(format!("cannot read the fleet's {}", K::KEY)))?;
             Ok(())
@@ -86,6 +94,7 @@ impl<K: Kind> Section for Objects<K> {
     fn plan(&self, plan: &mut Plan) {
         let Some(fleet) = &self.fleet else {
             plan.not_checked.push(format!("{}, which you may not read", K::KEY));
+            plan.unread.extend(self.listed.is_some().then_some(K::KEY));
             return;
         };
         let mut unlisted: BTreeMap<String, &K> = fleet.iter().map(|one| (one.name(), one)).collect();

@@ -167,6 +167,14 @@ impl Change for Scripted {
                 reason: Some(ErrorReason::AlreadyExists),
                 ..Failure::new(Exit::Conflict, "it exists already", "").fix("choose another name")
             }),
+            "forbidden" => Ok(Findings {
+                differences: vec![secret],
+                refusal: Some(Failure {
+                    reason: Some(ErrorReason::PermissionDenied),
+                    ..Failure::new(Exit::Auth, "forbidden", "")
+                }),
+                ..Findings::default()
+            }),
             "differs" => Ok(Findings { differences: vec![secret], ..Findings::default() }),
             _ => Ok(Findings::default()),
         }
@@ -197,6 +205,40 @@ async fn a_check_collects_refusals_and_drops_the_steps_that_change_nothing() {
 }
 
 #[tokio::test]
+async fn what_the_caller_may_not_compare_is_never_unchanged() {
+    for (name, has_secrets, dry_run, expected, summary) in [
+        ("same", true, true, Exit::Ok, "1 unchanged;"),
+        ("denied", true, true, Exit::NeedsPerson, "0 unchanged, 1 not compared"),
+        ("denied", true, false, Exit::Ok, "0 unchanged, 1 not compared"),
+        ("denied", false, true, Exit::NeedsPerson, "0 unchanged, 1 not compared"),
+        ("denied", false, false, Exit::Auth, ""),
+        ("forbidden", true, true, Exit::Found, "0 unchanged;"),
+        ("forbidden", true, false, Exit::Auth, ""),
+    ] {
+        let (session, mut plan, _) = scripted(&format!("regions: [{{name: {name}}}]"));
+        plan.steps[0].differences.clear();
+        plan.steps[0].has_secrets = has_secrets;
+        let checked = run::check(&session, &mut plan, dry_run).await;
+        let report = Report::of(&plan, dry_run);
+        let ended = checked.and_then(|()| if dry_run { report.verdict("f") } else { Ok(()) });
+        assert_eq!(
+            ended.map_or_else(|failure| failure.exit, |()| Exit::Ok),
+            expected,
+            "{name} {has_secrets} {dry_run}"
+        );
+        assert!(report.table().contains(summary), "{name}\n{}", report.table());
+    }
+}
+
+#[test]
+fn a_section_that_was_not_read_counts_only_if_a_file_has_it() {
+    let verdict =
+        |text: &str| Report::of(&plan_for(kinds::all(), &[source(text)]).unwrap(), true).verdict("f");
+    assert_eq!(verdict("version: 1\npolicies: []").unwrap_err().exit, Exit::NeedsPerson);
+    assert_eq!(verdict("version: 1\nx-note: a"), Ok(()));
+}
+
+#[tokio::test]
 async fn the_loser_of_two_runs_is_asked_to_run_again() {
     let (session, mut plan, _) = scripted("regions: [{name: taken}]");
     let mut report = Report::of(&plan, false);
@@ -214,6 +256,7 @@ async fn a_failure_lets_its_stage_finish_and_stops_the_later_stages() {
     let mut report = Report::of(&plan, false);
     let failure = run::execute(&session, &plan.steps, &mut report).await.unwrap_err();
     assert_eq!((failure.exit, failure.why.as_str()), (Exit::Conflict, "f:1: region bad: refused"));
+    assert!(failure.fix.starts_with("correct the files"), "{failure}");
     assert_eq!(*log.borrow(), ["bad", "good"]);
     assert!(report.table().ends_with("1 created, 0 updated, 0 removed, 0 unchanged, 1 failed, 1 pending"));
 }

@@ -174,6 +174,8 @@ async fn the_fleet_follows_its_file() -> Result<()> {
     a_failed_run_is_finished_by_the_next(&repository).await?;
     a_migration_is_checked_before_its_push_and_corrected_after_it(&repository).await?;
     mistyped_names_lose_nothing(&repository).await?;
+    an_auditor_checks_the_whole_file(&repository).await?;
+    a_forbidden_stream_blocks_only_its_own_change(&repository)?;
     removals_need_acceptance(&repository)?;
     an_auditor_sees_drift_and_changes_nothing(&repository).await?;
     an_approved_step_is_made_by_the_next_run(&repository).await?;
@@ -341,6 +343,20 @@ async fn mistyped_names_lose_nothing(repository: &Repository<'_>) -> Result<()> 
     repository.expect(APPLY, 0, &[]).map(drop)
 }
 
+async fn an_auditor_checks_the_whole_file(repository: &Repository<'_>) -> Result<()> {
+    repository.enroll(Role::Auditor, "vera").await?;
+    let parts = ["0 to update", "channels, which you may not read", "whether its secrets differ"];
+    repository.expect_as("vera", PLAN, 9, &parts).map(drop)
+}
+
+fn a_forbidden_stream_blocks_only_its_own_change(repository: &Repository<'_>) -> Result<()> {
+    repository.write("policies/production.cedar", &POLICY.replace("erase", "export"))?;
+    repository.expect(APPLY, 0, &["1 updated"])?;
+    repository.expect(PLAN, 0, &[])?;
+    repository.write("secrets/signing", &format!("whsec_{}", "A".repeat(32)))?;
+    repository.expect(APPLY, 5, &["tenant.export", "nothing was changed"]).map(drop)
+}
+
 fn a_deleted_tenant_is_not_replaced_unasked(repository: &Repository<'_>) -> Result<()> {
     repository.expect("tenant delete staging --confirm staging --no-drill", 0, &[])?;
     let tenant = "{slug: staging, region_policy: {home: vn}, schema: {channel: ehr}}";
@@ -366,7 +382,6 @@ fn removals_need_acceptance(repository: &Repository<'_>) -> Result<()> {
 }
 
 async fn an_auditor_sees_drift_and_changes_nothing(repository: &Repository<'_>) -> Result<()> {
-    repository.enroll(Role::Auditor, "vera").await?;
     repository.write("fleet.yaml", "version: 1\ngroups: [{name: vn-1, settings: {work_mem: 12MB}}]\n")?;
     repository.expect_as("vera", PLAN, 10, &[r#""8MB" -> "12MB""#, "you may not make this change"])?;
     repository.expect_as("vera", APPLY, 5, &["nothing was changed"]).map(drop)

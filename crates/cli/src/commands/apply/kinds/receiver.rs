@@ -96,6 +96,7 @@ impl Kind for Receiver {
     const KEY: &'static str = "receivers";
     const NOUN: &'static str = "receiver";
     const UNLISTED: Unlisted = Unlisted::DriftInSection;
+    const HAS_SECRETS: bool = true;
 
     fn name(&self) -> String {
         self.name.clone()
@@ -266,6 +267,7 @@ impl Change for Replace {
                         "the registry can check it only when {} is an allowed host",
                         to.rule()
                     )],
+                    refusal: None,
                 })
             }
             (Err(failure), _) => Err(failure),

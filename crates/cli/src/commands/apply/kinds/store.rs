@@ -98,6 +98,7 @@ impl Kind for Store {
     const KEY: &'static str = "stores";
     const NOUN: &'static str = "store";
     const UNLISTED: Unlisted = Unlisted::DriftInSection;
+    const HAS_SECRETS: bool = true;
 
     fn name(&self) -> String {
         self.name.clone()

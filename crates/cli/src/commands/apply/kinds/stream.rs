@@ -79,6 +79,7 @@ impl Kind for Stream {
     const KEY: &'static str = "streams";
     const NOUN: &'static str = "stream";
     const UNLISTED: Unlisted = Unlisted::AlwaysDrift;
+    const HAS_SECRETS: bool = true;
 
     fn name(&self) -> String {
         // A tenant and a channel may have the same name.
@@ -140,12 +141,11 @@ impl Kind for Stream {
                 });
             }
             if let Some(current) = current {
-                let adds_tables = !current.tables.is_empty()
-                    && (wanted.tables.is_empty()
-                        || wanted.tables.iter().any(|one| !current.tables.contains(one)));
-                if adds_tables || wanted.mask.is_some() != current.mask.is_some() {
+                if wanted.has_more_tables_than(current) || wanted.mask.is_some() != current.mask.is_some() {
                     differences.push(snapshot());
                 }
+            } else {
+                guard_shared_sink(wanted, fleet, plan);
             }
             let has_new_region = current.is_none() || differences.iter().any(|one| one.field == "region");
             let edit = Edit { wanted: wanted.clone(), current: current.cloned(), known: differences.clone() };
@@ -186,6 +186,20 @@ fn guard_joining_tenants(fleet: &[Stream], plan: &mut Plan) {
     }
 }
 
+/// A new stream can loosen what a sink gets just as an edit can, whether or not the earlier stream is removed.
+fn guard_shared_sink(new: &Stream, fleet: &[Stream], plan: &mut Plan) {
+    for old in fleet.iter().filter(|old| old.sink == new.sink && old.may_share_tenants(new)) {
+        let what = match (&old.mask, &new.mask) {
+            (Some(_), None) => "may send without masking what is masked by",
+            (Some(_), Some(_)) => "may mask less than",
+            (None, _) if new.has_more_tables_than(old) => "sends tables that are left out by",
+            (None, _) => continue,
+        };
+        let why = format!("stream {} {what} stream {}", new.name(), old.name());
+        plan.consequences.push(consequence::Kind::WiderAccess.because(why));
+    }
+}
+
 /// Adds a problem for each thing that is listed as stored, and that the registry lacks. Returns whether there is none.
 fn has_all_values(pair: &Pair<'_, Stream>, plan: &mut Plan) -> bool {
     let Pair { wanted, current, .. } = *pair;
@@ -201,6 +215,9 @@ fn has_all_values(pair: &Pair<'_, Stream>, plan: &mut Plan) -> bool {
         ]);
     }
     let has_secrets = hidden::require(&needed, pair, plan);
+    if !has_secrets && current.is_none() {
+        plan.refuse(pair, "the fleet lacks this stream, or a policy hides one of its tenants from you");
+    }
     let lacks_rules =
         wanted.mask.is_some() && wanted.rules().is_none() && current.is_none_or(|one| one.mask.is_none());
     if lacks_rules {
@@ -283,6 +300,17 @@ impl Stream {
         }
         self.sink = sink.shown;
         hidden::check_signing_secret(self.signing_secret.as_ref())
+    }
+
+    fn has_more_tables_than(&self, other: &Stream) -> bool {
+        !other.tables.is_empty()
+            && (self.tables.is_empty() || self.tables.iter().any(|one| !other.tables.contains(one)))
+    }
+
+    /// Any tenant may be on a channel, or join it later.
+    fn may_share_tenants(&self, other: &Stream) -> bool {
+        self.tenant.is_empty() != other.tenant.is_empty()
+            || (self.tenant == other.tenant && self.channel == other.channel)
     }
 
     /// Empty if the stored URL stays.
@@ -383,7 +411,15 @@ impl Edit {
             validate_only,
             ..Default::default()
         });
-        let response = session.api()?.cdc().update_stream(request).await?.into_inner();
+        let response = match session.api()?.cdc().update_stream(request).await {
+            Ok(response) => response.into_inner(),
+            // The registry asks the policies only if something differs.
+            Err(status) if validate_only && self.known.is_empty() && is_from_policy(&status) => {
+                let found = hidden::findings(vec!["a secret or the mask".to_owned()], &[]);
+                return Ok((Findings { refusal: Some(status.into()), ..found }, false));
+            }
+            Err(status) => return Err(status.into()),
+        };
         let has_new_rules =
             wanted.tables != current.tables || response.changed_fields.iter().any(|one| one == "mask");
         if !validate_only {
@@ -401,6 +437,10 @@ impl Edit {
         }
         Ok((findings, has_new_rules))
     }
+}
+
+fn is_from_policy(status: &tonic::Status) -> bool {
+    reeve_proto::error::info(status).metadata.contains_key("policy")
 }
 
 struct Remove(String);
@@ -475,5 +515,34 @@ mod tests {
         let mut listed: Stream = serde_saphyr::from_str(yaml).unwrap();
         listed.normalize(Path::new(".")).unwrap();
         assert_eq!(streams[0].to_json(), listed.to_json());
+    }
+
+    #[test]
+    fn a_new_stream_that_gives_a_sink_more_needs_acceptance() {
+        let secrets = TestSecrets::create();
+        let masked = format!("tenant: a, mask: {}", secrets.of("empty = [\"public.visit\"]"));
+        let file = |fields: &str, host: &str| {
+            format!(
+                "regions: [{{name: vn}}]\nchannels: [{{name: ehr}}]\ntenants: [\
+                 {{slug: a, schema: {{channel: ehr}}, region_policy: {{home: vn}}}}, \
+                 {{slug: b, schema: {{channel: ehr}}, region_policy: {{home: vn}}}}]\n\
+                 allowed_hosts: [{{host: 'a.example:*'}}, {{host: 'b.example:*'}}]\n\
+                 streams: [{{sink: 'tls://{host}.example/ehr', {fields}}}]"
+            )
+        };
+        let masked_channel = masked.replace("tenant: a", "channel: ehr");
+        for (old, new, host, expected) in [
+            (masked.as_str(), "channel: ehr", "a", true),
+            (masked.as_str(), masked_channel.as_str(), "a", true),
+            (masked_channel.as_str(), "tenant: b", "a", true),
+            ("tenant: a, tables: [visit]", "channel: ehr", "a", true),
+            ("tenant: a", "channel: ehr", "a", false),
+            (masked.as_str(), "tenant: b", "a", false),
+            (masked.as_str(), "channel: ehr", "b", false),
+        ] {
+            let plan = planned(&file(old, "a"), &file(new, host)).unwrap();
+            let is_wider = plan.consequences.iter().any(|one| one.kind == consequence::Kind::WiderAccess);
+            assert_eq!(is_wider, expected, "{old} -> {new} to {host}");
+        }
     }
 }

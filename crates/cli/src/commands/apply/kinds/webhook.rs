@@ -44,6 +44,7 @@ impl Kind for Webhook {
     const KEY: &'static str = "webhooks";
     const NOUN: &'static str = "webhook";
     const UNLISTED: Unlisted = Unlisted::AlwaysDrift;
+    const HAS_SECRETS: bool = true;
 
     fn name(&self) -> String {
         self.name.clone()

@@ -1,6 +1,7 @@
 //! The calls that push a channel.
 
 use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use reeve_client::v1;
@@ -12,10 +13,11 @@ use super::Channel;
 use super::rollout::{self, Rollout, Status};
 use crate::commands::apply::diff::Difference;
 use crate::commands::apply::kind::{Change, Findings};
+use crate::commands::cdc;
 use crate::commands::schema::declared::{self, Checked, Declared};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::ToJson;
-use crate::session::Session;
+use crate::session::{Session, if_allowed};
 
 /// The list of more files may not fit into the request that checks a rollout.
 const CHECKED_FILES_MAX: usize = 1_500;
@@ -110,6 +112,12 @@ impl Push {
         if status.due().is_empty() {
             return Ok(findings);
         }
+        match if_allowed(cdc::list(session, "", "").await)? {
+            Some(streams) => findings.not_checked.extend(masked_streams(&streams, &status.due())),
+            None => findings
+                .not_checked
+                .push("whether it stops a masked stream, because you may not read streams".to_owned()),
+        }
         let fits =
             request.versions.len() + request.repeatables.len() + request.seeds.len() <= CHECKED_FILES_MAX;
         if status.open.is_some() && !pushed.changed {
@@ -138,10 +146,32 @@ impl Change for Push {
         let folder = self.folder(session, before)?;
         self.declared.push(session, &self.name, before, folder, self.replaces.get()).await?;
         if let Some(rollout) = &self.rollout {
-            rollout.run(session, &self.name).await?;
+            rollout.run(session, &self.name).await.map_err(offer_correction)?;
         }
         Ok(Findings::default())
     }
+}
+
+fn offer_correction(failure: Failure) -> Failure {
+    if failure.exit != Exit::NeedsPerson {
+        return failure;
+    }
+    let correct = "if a migration is wrong and no tenant has applied it, correct its file";
+    let fix = match failure.fix.as_str() {
+        "" => correct.to_owned(),
+        other => format!("{correct}; otherwise {other}"),
+    };
+    failure.fix(fix)
+}
+
+/// What is not checked for the masked streams of the tenants to migrate. Only an agent compares rules with tables.
+pub(super) fn masked_streams(streams: &[v1::Stream], slugs: &[&str]) -> Option<String> {
+    let masked = streams.iter().filter(|one| one.masked && slugs.contains(&one.tenant.as_str()));
+    let ids: BTreeSet<&String> =
+        masked.map(|one| if one.parent_id.is_empty() { &one.id } else { &one.parent_id }).collect();
+    (!ids.is_empty()).then(|| {
+        format!("whether the masking rules of stream {} cover the new schema; a column without a rule stops the stream", some_names(ids))
+    })
 }
 
 /// How many of the channel's versions the push keeps.

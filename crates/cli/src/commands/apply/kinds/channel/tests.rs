@@ -3,7 +3,7 @@ use std::os::unix::fs::symlink;
 
 use reeve_schema::Folder;
 
-use super::change::{changed_files, possible_loss};
+use super::change::{changed_files, masked_streams, possible_loss};
 use super::rollout::Status;
 use super::*;
 use crate::commands::apply::diff::Difference;
@@ -221,4 +221,24 @@ fn a_rollouts_regions_must_exist() {
     let text =
         shown("regions: [{name: vn}]", "channels: [{name: ehr, migrations: src, rollout: {regions: [us]}}]");
     assert!(text.contains("f:1: channel ehr: rollout.regions: there is no region us"), "{text}");
+}
+
+#[test]
+fn a_migration_names_the_masked_streams_of_its_tenants() {
+    let stream = |id: &str, parent: &str, tenant: &str, masked: bool| v1::Stream {
+        id: id.into(),
+        parent_id: parent.into(),
+        tenant: tenant.into(),
+        masked,
+        ..Default::default()
+    };
+    let streams = [
+        stream("own", "", "a", true),
+        stream("member", "shared", "b", true),
+        stream("plain", "", "c", false),
+    ];
+    for (slug, expected) in [("a", "stream own cover"), ("b", "stream shared cover")] {
+        assert!(masked_streams(&streams, &[slug]).unwrap().contains(expected), "{slug}");
+    }
+    assert_eq!(masked_streams(&streams, &["c", "d"]), None);
 }

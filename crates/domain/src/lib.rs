@@ -19,6 +19,7 @@ pub mod monitoring;
 pub mod relocation;
 pub mod schema;
 pub mod stream;
+pub mod takeover;
 pub mod tenant;
 
 pub use cluster::version::Versions;

@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+
+use crate::server_tls;
 
 /// The size limit for the certificates as PEM. For comparison, Amazon's bundle for all regions is about 170 KB, and an
 /// operating system's bundle is about 220 KB.
@@ -117,6 +119,32 @@ pub fn has_public_ca(pem: &[u8]) -> bool {
     CertificateDer::pem_slice_iter(pem).flatten().any(|der| is_public(&der))
 }
 
+/// Verifies a server's certificate chain as Reeve's clients would, without connecting. `Ok(true)` means that it is also
+/// valid for `host`. `Ok(false)` means that only the chain is valid, so clients need [`CA_ONLY_LINE`]. That is an error
+/// with a public CA, because clients then always check the host name.
+pub fn verifies(chain_pem: &str, ca_pem: &str, host: &str) -> Result<bool, String> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
+    // The parser's error is not passed on, because the file may also hold the private key.
+    let chain = chain.map_err(|_| "the certificate file is damaged".to_owned())?;
+    let (certificate, intermediates) =
+        chain.split_first().ok_or("the certificate file holds no certificate")?;
+    let name = ServerName::try_from(host.trim_matches(['[', ']']))
+        .map_err(|_| format!("{host} is not a host name or an IP address"))?;
+    let check =
+        |verify| server_tls::verify_chain(certificate, intermediates, ca_pem.as_bytes(), verify, &name);
+    match check(Verify::Full) {
+        Ok(()) => Ok(true),
+        Err(_) => check(Verify::Ca).map(|()| false).map_err(|error| error.to_string()),
+    }
+}
+
+/// The last certificate of a chain as PEM, if it is its own issuer. It can then serve as the chain's CA.
+pub fn self_signed_root(chain_pem: &str) -> Option<String> {
+    let last = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).last()?.ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&last).ok()?;
+    (certificate.issuer().as_raw() == certificate.subject().as_raw()).then(|| encode(&last))
+}
+
 fn is_public(der: &[u8]) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
         return false;
@@ -139,7 +167,57 @@ fn encode(der: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
     use super::*;
+
+    fn params(common_name: &str, is_ca: bool) -> CertificateParams {
+        let mut params = CertificateParams::new(["db.example".to_owned(), "::1".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        if is_ca {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        params
+    }
+
+    #[test]
+    fn a_chain_is_verified_without_a_connection() {
+        let [root_key, middle_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let root = params("root", true).self_signed(&root_key).unwrap().pem();
+        let root_issuer = Issuer::new(params("root", true), root_key);
+        let middle = params("middle", true).signed_by(&middle_key, &root_issuer).unwrap().pem();
+        let issuer = Issuer::new(params("middle", true), middle_key);
+        let leaf = params("leaf", false).signed_by(&key, &issuer).unwrap().pem();
+        let own = params("own", false).self_signed(&key).unwrap().pem();
+        let mut expired = params("expired", false);
+        expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        let expired = expired.self_signed(&key).unwrap().pem();
+        let (chain, with_key) = (format!("{leaf}{middle}"), format!("{}{own}", key.serialize_pem()));
+        let (damaged, ca_only) = (own[..100].to_owned(), format!("{root}{CA_ONLY_LINE}"));
+
+        for (case, chain, ca, host, expected) in [
+            ("issued", &chain, &root, "db.example", Some(true)),
+            ("address", &chain, &root, "[::1]", Some(true)),
+            ("another host", &chain, &root, "10.0.0.7", Some(false)),
+            ("CA with its last line", &chain, &ca_only, "db.example", Some(true)),
+            ("self-signed, with its key", &with_key, &own, "db.example", Some(true)),
+            ("no intermediate", &leaf, &root, "db.example", None),
+            ("another CA", &chain, &own, "db.example", None),
+            ("no CA", &chain, &String::new(), "db.example", None),
+            ("expired", &expired, &expired, "db.example", None),
+            ("no certificate", &key.serialize_pem(), &root, "db.example", None),
+            ("damaged", &damaged, &own, "db.example", None),
+            ("no host", &chain, &root, "a b", None),
+        ] {
+            assert_eq!(verifies(chain, ca, host).ok(), expected, "{case}");
+        }
+
+        assert_eq!(self_signed_root(&with_key), Some(own));
+        assert_eq!(self_signed_root(&format!("{chain}{root}")), Some(root));
+        for without_root in [chain, damaged, String::new()] {
+            assert_eq!(self_signed_root(&without_root), None);
+        }
+    }
 
     #[test]
     fn only_the_certificates_are_extracted_from_each_file_format() {

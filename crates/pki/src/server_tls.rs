@@ -30,6 +30,19 @@ pub fn connector(pem: &[u8], verify: Verify) -> io::Result<TlsConnector> {
     Ok(TlsConnector::from(Arc::new(builder.with_no_client_auth())))
 }
 
+/// Checks a server's certificate as a client from [`connector`] would.
+pub(crate) fn verify_chain(
+    certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    pem: &[u8],
+    verify: Verify,
+    name: &ServerName<'_>,
+) -> io::Result<()> {
+    let verifier = Verifier::new(pem, verify)?;
+    let verified = verifier.verify_server_cert(certificate, intermediates, name, &[], UnixTime::now());
+    verified.map(drop).map_err(io::Error::other)
+}
+
 /// The host names that a certificate has only with a final dot. They are returned in lower case, without the dot.
 pub(crate) fn dotted_names(der: &[u8]) -> Vec<String> {
     let Ok((_, certificate)) = parse_x509_certificate(der) else {

@@ -10,7 +10,7 @@ const SHARED: &str =
 /// Each subject, and the modules that it may use in addition to `SHARED`. Only `compliance` may use the whole
 /// `monitoring` module. The subject `machine` may use `monitoring::alert` and `monitoring::receiver`, because the
 /// state machine stores alerts and their receivers.
-const MAY_USE: [(&str, &str); 12] = [
+const MAY_USE: [(&str, &str); 13] = [
     ("access", "backup group tenant"),
     ("audit", "access backup group"),
     ("backup", "audit group relocation schema stream tenant"),
@@ -19,6 +19,7 @@ const MAY_USE: [(&str, &str); 12] = [
     ("relocation", "backup group schema stream tenant"),
     ("schema", "group stream tenant"),
     ("stream", "access audit backup group tenant"),
+    ("takeover", "group"),
     ("tenant", "audit backup cluster group relocation schema stream"),
     (
         "machine",

@@ -140,7 +140,8 @@ pub fn verifies(chain_pem: &str, ca_pem: &str, host: &str) -> Result<bool, Strin
 
 /// The last certificate of a chain as PEM, if it is its own issuer. It can then serve as the chain's CA.
 pub fn self_signed_root(chain_pem: &str) -> Option<String> {
-    let last = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).last()?.ok()?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
+    let last = chain.ok()?.pop()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&last).ok()?;
     (certificate.issuer().as_raw() == certificate.subject().as_raw()).then(|| encode(&last))
 }

@@ -14,6 +14,7 @@ use crate::values::Cidr;
 
 /// Archive commands that archive nothing.
 const IDLE_COMMANDS: [&str; 5] = ["", ":", "true", "/bin/true", "/usr/bin/true"];
+const WAL_SEGMENT_BYTES: u64 = 16 << 20;
 /// The maps that the agent writes to `pg_ident.conf`.
 const OWN_MAPS: [&str; 2] = ["ctl", "members"];
 
@@ -112,6 +113,12 @@ fn replication(found: &mut Found, survey: &Survey, settings: &Settings<'_>) {
         found.add(
             "synchronous_standby_names is set, so commits wait for standbys that Reeve does not run",
             "set it to '', and reload the server",
+        );
+    }
+    if settings.value("wal_segment_size").parse::<u64>().is_ok_and(|bytes| bytes != WAL_SEGMENT_BYTES) {
+        found.add(
+            "wal_segment_size is not 16 MB, the only size that Reeve's WAL archive reads",
+            "stop the server cleanly, run `pg_resetwal --wal-segsize=16` on its data folder, and start it",
         );
     }
     if ["on", "always"].contains(&settings.value("archive_mode")) {

@@ -22,6 +22,7 @@ mod monitoring;
 mod relocation;
 mod schema;
 mod stream;
+mod takeover;
 mod tenant;
 
 /// The folder of the golden files that the module `gold` reads. The path is relative to this crate.

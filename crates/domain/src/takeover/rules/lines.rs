@@ -52,13 +52,11 @@ pub(super) fn fields(line: &str) -> Vec<Field> {
                 token.raw.push(c);
             }
             '#' if !is_quoted => break,
-            ' ' | '\t' | '\r' | ',' if !is_quoted => {
-                if !token.raw.is_empty() {
-                    field.push(std::mem::take(&mut token));
-                    if c != ',' {
-                        fields.push(std::mem::take(&mut field));
-                    }
-                }
+            ' ' | '\t' | '\r' | ',' if token.raw.is_empty() => {}
+            ',' if !is_quoted => field.push(std::mem::take(&mut token)),
+            ' ' | '\t' | '\r' if !is_quoted => {
+                field.push(std::mem::take(&mut token));
+                fields.push(std::mem::take(&mut field));
             }
             _ => {
                 token.raw.push(c);

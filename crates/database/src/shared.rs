@@ -43,7 +43,7 @@ pub(crate) async fn create_control_roles(server: &Server) -> Result<(), Error> {
             format!("CREATE ROLE {mark} NOLOGIN INHERIT{member}"),
             format!(
                 "COMMENT ON ROLE {mark} IS {}",
-                literal(&format!("{}{}", comment_start(sharing), sharing.group))
+                literal(&format!("{}{}", sharing.claim_start(), sharing.group))
             ),
         ];
         let created = server.in_one_transaction("postgres", &statements).await;
@@ -79,7 +79,7 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
     let (mark, owner, canary) = (&sharing.mark, server.owner_role(), server.canary());
     let found: Option<(String, bool)> = sqlx::query_as(MARK).bind(mark).fetch_optional(server).await?;
     if let Some((comment, is_member)) = &found {
-        let Some(group) = comment.strip_prefix(&comment_start(sharing)) else {
+        let Some(group) = comment.strip_prefix(&sharing.claim_start()) else {
             return Err(foreign(&format!("role {mark}")));
         };
         if group != sharing.group {
@@ -103,8 +103,4 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
         true => Ok(found.is_some()),
         false => Err(foreign(&others.join(", "))),
     }
-}
-
-fn comment_start(sharing: &Sharing) -> String {
-    format!("reeve cluster {}, group ", sharing.cluster_id)
 }

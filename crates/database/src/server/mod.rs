@@ -81,7 +81,7 @@ pub struct Server {
     connectors: Arc<Connectors>,
     facts: Arc<Mutex<Facts>>,
     sharing: Option<Arc<Sharing>>,
-    /// Set on a shared server, except in a read-only handle from [`Server::observer`].
+    /// Set on an external server, except in a read-only handle from [`Server::observer`].
     fence: Option<Arc<Fence>>,
     admin_pool: Arc<AdminPool>,
     /// The pool of [`Server::observer`]. In a handle without a fence, it is the same as `admin_pool`.
@@ -285,14 +285,14 @@ impl Server {
             }
             None => connector.options(settings, role, database),
         };
-        match self.is_shared() && role == connector.account {
+        match self.is_external() && role == connector.account {
             true => options.application_name(&self.admin_session_name()),
             false => options.application_name("reeve-backup"),
         }
     }
 
     fn admin_session_name(&self) -> String {
-        match (self.sharing(), &self.fence) {
+        match (self.external_sharing(), &self.fence) {
             (None, _) => "reeve-agent".to_owned(),
             (Some(sharing), Some(_)) => sharing.session_name("agent"),
             (Some(sharing), None) => sharing.session_name("observer"),

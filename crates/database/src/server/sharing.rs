@@ -7,6 +7,9 @@
 //! The ownership and the membership are set by the statement that creates the object, and no tenant can change them.
 //!
 //! The admin account is a member of the marker role, and so has the privileges of all of the cluster's roles.
+//!
+//! A shared server is either external, or shared *locally*: the agent has taken it over and runs it. There Reeve also
+//! has HBA rules, and the control roles of a server of its own, such as the dump role.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +22,13 @@ use zeroize::Zeroizing;
 
 use super::Server;
 use super::admin_pool::AdminPool;
-use super::adopted::{ADOPTED, THIS_TENANT};
+use super::adopted::{ADOPTED, AdoptedNames, THIS_TENANT};
 use super::capabilities::Capability;
 use super::connector::DUMP_ROLE;
 use super::fence::Fence;
 use crate::error::Error;
 use crate::identifiers::{self, Ident, literal};
+use crate::redact::Names;
 use crate::scram::derived_password;
 use crate::tenant;
 
@@ -34,8 +38,10 @@ pub const FOREIGN: &str = "FOREIGN_OBJECT";
 /// connect to.
 pub const CANARY: &str = "ctl_canary";
 const OWNER: &str = "ctl_owner";
-const OWN_CONTROL_ROLES: [&str; 6] =
-    [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
+/// The roles that Reeve creates on each server that the agent runs, in addition to the owner role.
+pub(crate) const LOCAL_ROLES: [&str; 5] = ["ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
+const CLAIMS: &str = "SELECT rolname::text, coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles \
+    WHERE starts_with(rolname, 'ctl_mark_') ORDER BY rolname = $1 DESC, oid";
 
 /// The size of the admin pool. Outside the pool, an idle agent keeps at most two connections. One holds the group's
 /// advisory lock (see `acting`), and the other serves [`Server::observer`].
@@ -58,9 +64,38 @@ pub(crate) struct Sharing {
     canary: String,
     /// The passwords of dump logins are derived from this key, so that no password has to be stored.
     secret: hmac::Key,
+    /// Whether the agent runs the server.
+    is_local: bool,
 }
 
 impl Sharing {
+    fn new(cluster_id: &str, group: &str, is_local: bool) -> Sharing {
+        let hash = Sha256::digest(cluster_id.as_bytes());
+        let number = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let named = |name: &str| format!("{name}_{:08x}", number >> 32);
+        Sharing {
+            cluster_id: cluster_id.to_owned(),
+            group: group.to_owned(),
+            number,
+            mark: named("ctl_mark"),
+            owner: named(OWNER),
+            canary: named(CANARY),
+            secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            is_local,
+        }
+    }
+
+    /// The claim that a role's name and comment record, if it is a marker role.
+    fn of_claim(role: &str, comment: &str) -> Option<Sharing> {
+        let (cluster_id, group) = comment.strip_prefix("reeve cluster ")?.rsplit_once(", group ")?;
+        Some(Sharing::new(cluster_id, group, true)).filter(|sharing| sharing.mark == role)
+    }
+
+    /// The comment on the marker role, up to the group's name.
+    pub(crate) fn claim_start(&self) -> String {
+        format!("reeve cluster {}, group ", self.cluster_id)
+    }
+
     /// The `application_name` prefix for this cluster's sessions of the given kind. The prefix includes a hash of the
     /// cluster's id, because two clusters may use the same account.
     pub(crate) fn session_name(&self, kind: &str) -> String {
@@ -69,28 +104,39 @@ impl Sharing {
 }
 
 impl Server {
-    /// A new handle that treats this server as shared. A shared server may also hold databases and roles that do not
-    /// belong to this cluster.
+    /// A new handle that treats this server as external, and so as shared. A shared server may also hold databases and
+    /// roles that do not belong to this cluster.
     pub fn shared_as(&self, cluster_id: &str, group: &str) -> Server {
-        let hash = Sha256::digest(cluster_id.as_bytes());
-        let number = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
-        let named = |name: &str| format!("{name}_{:08x}", number >> 32);
-        let sharing = Sharing {
-            cluster_id: cluster_id.to_owned(),
-            group: group.to_owned(),
-            number,
-            mark: named("ctl_mark"),
-            owner: named(OWNER),
-            canary: named(CANARY),
-            secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
-        };
         Server {
-            sharing: Some(Arc::new(sharing)),
+            sharing: Some(Arc::new(Sharing::new(cluster_id, group, false))),
             fence: Some(Arc::new(Fence::default())),
             admin_pool: Arc::new(AdminPool::with_room_for(IDLE_MAX)),
             observer_pool: Arc::new(AdminPool::with_room_for(1)),
             ..self.clone()
         }
+    }
+
+    /// A new handle for a shared server that the agent runs. Only one agent can reach it, so it needs no lock.
+    pub fn shared_locally(&self, cluster_id: &str, group: &str) -> Server {
+        Server { sharing: Some(Arc::new(Sharing::new(cluster_id, group, true))), ..self.clone() }
+    }
+
+    /// A new handle for a scratch server, which may be the copy of any group's server at any time. It is shared
+    /// locally if a cluster has claimed it, and knows the adopted databases that the server itself records.
+    pub async fn as_found(&self) -> Result<Server, Error> {
+        let unshared = Server {
+            sharing: None,
+            fence: None,
+            names: Names::default(),
+            adopted: AdoptedNames::default(),
+            ..self.clone()
+        };
+        let claims = sqlx::query_as(CLAIMS).bind(self.mark_role().unwrap_or_default());
+        let claims: Vec<(String, String)> = claims.fetch_all(&unshared).await?;
+        let sharing = claims.iter().find_map(|(role, comment)| Sharing::of_claim(role, comment));
+        let found = Server { sharing: sharing.map(Arc::new), ..unshared };
+        found.load_adopted().await?;
+        Ok(found)
     }
 
     /// A handle for reading only. It works even if this agent does not hold the group's advisory lock, and its
@@ -99,8 +145,23 @@ impl Server {
         Server { fence: None, admin_pool: self.observer_pool.clone(), ..self.clone() }
     }
 
+    /// Whether the server may hold databases and roles that are not Reeve's, and adopted databases.
     pub fn is_shared(&self) -> bool {
         self.sharing.is_some()
+    }
+
+    /// Whether someone else runs the server, so that Reeve has no HBA rules and no Unix socket there.
+    pub fn is_external(&self) -> bool {
+        self.external_sharing().is_some()
+    }
+
+    /// Whether the agent runs the server, although it is shared.
+    pub fn is_taken_over(&self) -> bool {
+        self.is_shared() && !self.is_external()
+    }
+
+    pub(super) fn external_sharing(&self) -> Option<&Sharing> {
+        self.sharing().filter(|sharing| !sharing.is_local)
     }
 
     pub(crate) fn sharing(&self) -> Option<&Sharing> {
@@ -109,7 +170,9 @@ impl Server {
 
     /// Fails unless the server is shared.
     pub(crate) fn require_sharing(&self) -> Result<&Sharing, Error> {
-        self.sharing().ok_or_else(|| Error::permanent("NOT_SHARED", "this is only for an external server"))
+        self.sharing().ok_or_else(|| {
+            Error::permanent("NOT_SHARED", "this is only for an external or taken-over server")
+        })
     }
 
     /// The role that owns Reeve's databases. The name needs no quotes.
@@ -129,10 +192,8 @@ impl Server {
 
     /// The roles that Reeve creates for itself. The admin account is not one of them.
     pub fn control_roles(&self) -> Vec<String> {
-        match self.sharing() {
-            Some(sharing) => vec![sharing.owner.clone(), sharing.mark.clone()],
-            None => OWN_CONTROL_ROLES.map(str::to_owned).into(),
-        }
+        let local = LOCAL_ROLES.into_iter().filter(|_| !self.is_external());
+        [self.owner_role()].into_iter().chain(self.mark_role()).chain(local).map(str::to_owned).collect()
     }
 
     /// The tenant id for the shadow database (a scratch database) and its roles. See [`tenant::shadow_id`].
@@ -143,7 +204,7 @@ impl Server {
 
     /// The login that dumps a tenant's database or one of its side databases.
     pub fn dump_role(&self, database: &str) -> String {
-        match self.tenant_of_database(database).filter(|_| self.is_shared()) {
+        match self.tenant_of_database(database).filter(|_| self.is_external()) {
             Some(tenant) => Ident::dump(&tenant).as_str().to_owned(),
             None => DUMP_ROLE.to_owned(),
         }
@@ -151,7 +212,7 @@ impl Server {
 
     /// The password of the login that [`Server::dump_role`] returns. `None` if that login needs no password.
     pub(crate) fn dump_password(&self, database: &str) -> Option<Zeroizing<String>> {
-        Some(derived_password(&self.sharing()?.secret, &self.dump_role(database)))
+        Some(derived_password(&self.external_sharing()?.secret, &self.dump_role(database)))
     }
 
     /// Replaces the placeholders in Reeve's own SQL. On a server that is not shared, `{our_databases}` and
@@ -174,13 +235,17 @@ impl Server {
             false => "pg_roles",
         };
         let (databases, roles) = match self.sharing() {
-            Some(Sharing { owner, mark, .. }) => (
-                format!("(SELECT oid FROM pg_database WHERE datdba = to_regrole('{owner}')::oid)"),
-                format!(
-                    "(SELECT roleid AS oid FROM pg_auth_members WHERE member = to_regrole('{mark}')::oid \
-                     UNION ALL SELECT oid FROM pg_roles WHERE rolname = '{mark}')"
-                ),
-            ),
+            Some(Sharing { owner, mark, is_local, .. }) => {
+                let local =
+                    if *is_local { format!(", '{}'", LOCAL_ROLES.join("', '")) } else { String::new() };
+                (
+                    format!("(SELECT oid FROM pg_database WHERE datdba = to_regrole('{owner}')::oid)"),
+                    format!(
+                        "(SELECT roleid AS oid FROM pg_auth_members WHERE member = to_regrole('{mark}')::oid \
+                         UNION ALL SELECT oid FROM pg_roles WHERE rolname IN ('{mark}'{local}))"
+                    ),
+                )
+            }
             None => ("(SELECT oid FROM pg_database)".to_owned(), "(SELECT oid FROM pg_roles)".to_owned()),
         };
         let known_as = match self.is_shared() {
@@ -233,4 +298,25 @@ pub(crate) fn foreign(objects: &str) -> Error {
         "the server has {objects}, which this cluster did not create and will not change; rename or drop it"
     );
     Error::permanent(FOREIGN, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_comment_on_a_marker_role_is_a_claim() {
+        let ours = Sharing::new("c1", "eu", true);
+        let comment = format!("{}eu", ours.claim_start());
+        for (role, comment, group) in [
+            (ours.mark.as_str(), comment.as_str(), Some("eu")),
+            ("ctl_mark_00000000", comment.as_str(), None),
+            (ours.mark.as_str(), "reeve cluster c2, group eu", None),
+            (ours.mark.as_str(), "reeve cluster c1", None),
+            (ours.mark.as_str(), "", None),
+        ] {
+            let found = Sharing::of_claim(role, comment);
+            assert_eq!(found.as_ref().map(|found| found.group.as_str()), group, "{role}: {comment}");
+        }
+    }
 }

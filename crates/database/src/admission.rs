@@ -3,6 +3,9 @@
 //! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. So does the role
 //! `…_former`, through which an adopted database's old logins connect. The logins for migrations, restores and dumps
 //! are granted `CONNECT` separately, and so are old logins that do not inherit from that role. Revoking `CONNECT` does not end open sessions.
+//!
+//! On a taken-over server, a tenant has `CONNECT` as long as it is in service. Only the HBA rules refuse it while it is
+//! suspended.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +14,9 @@ use reeve_domain::TenantId;
 use crate::error::Error;
 use crate::server::adopted;
 use crate::server::{Server, Statement};
+
+/// The comment on the migration role of a tenant that is in service on an external server.
+pub const IN_SERVICE: &str = "reeve: in service";
 
 /// Returns two booleans: whether all of the tenant's roles can connect, and whether at least one role can. Both are
 /// null if the database or the roles do not exist.

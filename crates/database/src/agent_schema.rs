@@ -29,6 +29,24 @@ const CREATE_SCHEMA: &str = "DO $reeve$ BEGIN
     END IF;
 END $reeve$";
 
+/// Takes over the schema and its objects from an earlier account of the agent. Only a superuser can add a schema to
+/// `plpgsql`, so this cannot be a tenant's schema.
+pub(crate) const TAKE_OVER: &str = "DO $reeve$ DECLARE one text; BEGIN
+    FOR one IN SELECT name FROM pg_namespace n, LATERAL (
+            SELECT 'SCHEMA _reeve_agent', nspowner
+            UNION ALL SELECT 'EVENT TRIGGER ' || quote_ident(evtname), evtowner
+                FROM pg_event_trigger JOIN pg_proc f ON f.oid = evtfoid WHERE pronamespace = n.oid
+            UNION ALL SELECT 'FUNCTION ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = n.oid
+            UNION ALL SELECT 'TABLE ' || oid::regclass, relowner FROM pg_class WHERE relnamespace = n.oid AND relkind = 'r'
+        ) AS objects (name, owner)
+        WHERE nspname = '_reeve_agent' AND owner = nspowner AND nspowner <> current_user::regrole
+            AND EXISTS (SELECT FROM pg_depend JOIN pg_extension e ON (e.tableoid, e.oid) = (refclassid, refobjid)
+                WHERE (classid, objid, deptype, extname) = (n.tableoid, n.oid, 'e', 'plpgsql'))
+    LOOP
+        EXECUTE format('ALTER %s OWNER TO CURRENT_USER', one);
+    END LOOP;
+END $reeve$";
+
 /// Lists the objects in the agent's schema. `rank` is the order in which to drop them. Event triggers come first,
 /// because they depend on functions.
 const OBJECTS: &str = "SELECT name FROM (

@@ -30,7 +30,7 @@ impl Ident {
         Ident(format!("{tenant}_login"))
     }
 
-    /// The login role that dumps the tenant's databases on a shared server.
+    /// The login role that dumps the tenant's databases on an external server.
     pub fn dump(tenant: &TenantId) -> Ident {
         Ident(format!("{tenant}_dump"))
     }

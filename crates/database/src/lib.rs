@@ -12,6 +12,7 @@ pub mod agent_schema;
 pub mod backup;
 pub mod cdc;
 pub mod conninfo;
+mod conversion;
 pub mod error;
 pub mod foreign_slots;
 pub mod freeze;

@@ -1,9 +1,10 @@
-//! Claims an external server for one group of a cluster, and lists the cluster's tenants there.
+//! Claims a shared server for one group of a cluster, and lists the cluster's tenants there.
 
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 
+pub use crate::conversion::take_from_external;
 use crate::error::Error;
 use crate::identifiers::literal;
 use crate::server::Server;

@@ -123,7 +123,7 @@ pub async fn set_admission(server: &Server, tenant: &TenantId, is_open: bool) ->
 
 /// Turns the roles that an administrator has allowed to connect to an unsealed database into old logins. A suspension
 /// then refuses them too, and a release keeps their privilege.
-pub(super) async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+pub async fn enlist(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = sqlx::query_scalar(server.fill(ADMITTED_BY_OTHERS)).bind(server.database(tenant));
     let roles: Vec<String> = query.bind(tenant.as_str()).fetch_all(server).await?;
     if roles.is_empty() {

@@ -20,10 +20,12 @@
 //! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
 //! | `consumers` | Finds the logins that sealing spares, because they read a replication slot |
 //! | `restore` | Makes a restored database fit for the old logins |
+//! | `conversion` | Follows the change of the agent's account when an external server is taken over |
 
 mod apply;
 mod catch_up;
 mod consumers;
+mod conversion;
 mod gains;
 mod history;
 mod logins;
@@ -43,9 +45,10 @@ mod survey;
 mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history_for_release, trusts_history};
+pub(crate) use self::conversion::{replace_accounts, take_built_ins};
 pub use self::gains::check_files;
 pub use self::logins::{
-    OldLogin, end_old_sessions, old_logins, old_sessions, seal, sealing_obstacles, set_admission,
+    OldLogin, end_old_sessions, enlist, old_logins, old_sessions, seal, sealing_obstacles, set_admission,
 };
 pub(crate) use self::poolers::with_lookups;
 pub use self::release::release;
@@ -54,7 +57,7 @@ pub use self::review::{Request, Review, review};
 pub use self::session_counts::{SessionCounts, session_counts};
 pub(crate) use self::settings::record_settings;
 pub use self::survey::databases;
-pub use self::take_over::{Kept, take_over};
+pub use self::take_over::{Kept, record_adoption, take_over};
 
 /// The error code for a database that cannot be adopted, or released, as it is.
 pub const REFUSED: &str = "ADOPTION_REFUSED";

@@ -65,12 +65,15 @@ pub(super) fn is_taken(
     }
 }
 
-/// Lets backups read the objects that stay with their owners.
+/// Lets backups read the objects that stay with their owners. Only an external server's dump logins need that.
 pub(super) async fn share_with_dump(
     editor: &mut Editor<'_>,
     renaming: &Renaming,
     survey: &Survey,
 ) -> Result<(), Error> {
+    if !editor.server.is_external() {
+        return Ok(());
+    }
     let objects = editor.objects().await?;
     if !objects.iter().any(|one| one.is_content() && survey.roles.contains_key(&one.access.owner)) {
         return Ok(());

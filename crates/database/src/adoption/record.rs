@@ -199,13 +199,16 @@ impl Record {
 
     /// Notes what the pending objects have become, and forgets those that are gone.
     pub fn finish(&mut self, objects: &[Object]) {
-        for object in objects {
-            if let Some(&(before, None)) = self.objects.get(&object.key()) {
-                let index = self.index(&object.access);
-                self.objects.insert(object.key(), (before, Some(index)));
-            }
-        }
+        objects.iter().for_each(|object| self.finish_one(object));
         self.objects.retain(|_, (_, adopted)| adopted.is_some());
+    }
+
+    /// Notes what one object has become, if it is pending.
+    pub fn finish_one(&mut self, object: &Object) {
+        if let Some(&(before, None)) = self.objects.get(&object.key()) {
+            let index = self.index(&object.access);
+            self.objects.insert(object.key(), (before, Some(index)));
+        }
     }
 
     pub fn before(&self, key: &str) -> Option<&Access> {

@@ -37,6 +37,19 @@ pub struct Kept {
     pub warnings: Vec<String>,
 }
 
+/// Only the first part of [`take_over`]: checks the database, and records the adoption. Returns warnings. The caller can
+/// then write HBA rules for the database's name, without which the migration role cannot log in.
+pub async fn record_adoption(
+    server: &Server,
+    tenant: &TenantId,
+    request: &Request<'_>,
+) -> Result<Vec<String>, Error> {
+    match Record::read(server, tenant).await? {
+        Some(_) => Ok(Vec::new()),
+        None => Ok(begin(server, tenant, request).await?.1),
+    }
+}
+
 /// Adopts `request.database`. The tenant's roles must exist. Afterwards only the old logins and the migration role can
 /// connect, until the caller admits the tenant.
 pub async fn take_over(

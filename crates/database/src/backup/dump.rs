@@ -73,10 +73,10 @@ pub(super) async fn check_row_security(
     }
 }
 
-/// Fails if the dump role cannot read a table. On a shared server that role has only the tenant's privileges, so it may
+/// Fails if the dump role cannot read a table. On an external server that role has only the tenant's privileges, so it may
 /// be unable to read a table that an administrator created.
 async fn check_readable(server: &Server, session: &mut PgConnection, left_out: &[i64]) -> Result<(), Error> {
-    if !server.is_shared() {
+    if !server.is_external() {
         return Ok(());
     }
     let query = "SELECT c.oid::regclass::text, c.relowner::regrole::text, {this_tenant} FROM pg_class c \

@@ -130,18 +130,18 @@ impl<'a> SideDatabase<'a> {
 
     /// The statements that create the login role that loads this database.
     pub(crate) fn create_login(&self, verifier: &str) -> Vec<Statement> {
-        let (name, is_shared) = (quoted(self.name), self.server.is_shared());
+        let (name, has_hba) = (quoted(self.name), !self.server.is_external());
         let login = format!(
             "LOGIN PASSWORD {} IN ROLE {}{}, {}",
             literal(verifier),
-            if is_shared { String::new() } else { format!("{LOAD_ROLE}, ") },
+            if has_hba { format!("{LOAD_ROLE}, ") } else { String::new() },
             Ident::of(self.tenant).quoted(),
             self.owner().quoted()
         );
-        let mut statements =
-            Vec::from_iter((!is_shared).then(|| roles::create_if_missing(LOAD_ROLE, "NOLOGIN")));
+        let mut statements = Vec::from_iter(has_hba.then(|| roles::create_if_missing(LOAD_ROLE, "NOLOGIN")));
         statements.push(format!("CREATE ROLE {name} {}", roles::joined(self.server, &login)));
-        statements.extend(is_shared.then(|| format!("GRANT CONNECT ON DATABASE {name} TO {name}")));
+        statements
+            .extend(self.server.is_shared().then(|| format!("GRANT CONNECT ON DATABASE {name} TO {name}")));
         if self.server.capabilities().has(Capability::TempFileLimit) {
             // Lift the limit on temporary files: the restore must rebuild every index, however large.
             statements.push(format!("ALTER ROLE {name} SET temp_file_limit = -1"));

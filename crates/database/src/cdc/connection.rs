@@ -83,7 +83,7 @@ impl Connection {
             password: connector.password_of(&connector.account),
             // A provider's `md5` rule asks for an MD5 hash if the account's password is stored as one. The agent's
             // other sessions answer that request too, over the same verified TLS.
-            needs_scram: !server.is_shared(),
+            needs_scram: !server.is_external(),
         };
         Connection::log_in(socket, login).await
     }
@@ -99,7 +99,7 @@ impl Connection {
             application_name: "reeve-query",
             options: "-c statement_timeout=0 -c idle_session_timeout=0",
             password: connector.password_of(&connector.account),
-            needs_scram: !server.is_shared(),
+            needs_scram: !server.is_external(),
         };
         Connection::last_row(socket, login, sql).await
     }

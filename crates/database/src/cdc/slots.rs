@@ -22,7 +22,7 @@ const RELEASE_POLL: Duration = Duration::from_millis(20);
 const IN_USE: &str = "55006";
 const QUERY_CANCELED: &str = "57014";
 
-/// The maximum amount of WAL that a stream's slot may retain. If the agent runs the server, PostgreSQL enforces the
+/// The maximum amount of WAL that a stream's slot may retain. If the server is not shared, PostgreSQL enforces the
 /// same limit.
 const WAL_BYTES_MAX: i64 = 4 << 30;
 
@@ -104,11 +104,14 @@ pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     Ok(rows.into_iter().map(slot).collect())
 }
 
-/// The names of the streams' slots that retain more WAL than the limit allows.
+/// The names of the streams' slots that retain more WAL than the limit allows. On a taken-over server, a limit in
+/// PostgreSQL's settings replaces this one.
 pub async fn too_far_behind(server: &Server) -> Result<Vec<String>, Error> {
-    let query =
-        format!("SELECT slot_name::text {OURS} {OF_STREAMS} AND pg_current_wal_lsn() - restart_lsn > $1");
-    let query = sqlx::query_scalar(server.fill(&query)).bind(WAL_BYTES_MAX);
+    let query = format!(
+        "SELECT slot_name::text {OURS} {OF_STREAMS} AND pg_current_wal_lsn() - restart_lsn > $1 \
+         AND ($2 OR current_setting('max_slot_wal_keep_size') = '-1')"
+    );
+    let query = sqlx::query_scalar(server.fill(&query)).bind(WAL_BYTES_MAX).bind(server.is_external());
     Ok(query.fetch_all(server).await?)
 }
 

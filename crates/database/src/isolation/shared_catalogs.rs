@@ -410,7 +410,10 @@ pub async fn check(
         found(Rule::Unknown, tenant(of), subject, "")
     }));
     if server.is_shared() && target.only().is_none() {
-        all.extend(shared_server::open_databases(server, session, allowed).await?);
+        // On a taken-over server, the HBA rules keep the tenants' logins out of all other databases.
+        if server.is_external() {
+            all.extend(shared_server::open_databases(server, session, allowed).await?);
+        }
         all.extend(shared_server::old_logins(server).await?);
     }
     Ok(all)

@@ -104,9 +104,11 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
              WHERE CASE
                 WHEN NOT m.ours THEN NOT m.trusted AND (g.ours OR g.name = {account})
                     AND NOT (g.name ~ '^t_[0-9a-f]{12}(_(ddl|read|former))?$' AND ", is_old_role!("m.oid", "g.tenant"), ")
-                -- Skip control roles, such as the cluster's marker role, which is a member of all of the cluster's
-                -- roles.
-                WHEN m.tenant IS NULL THEN false
+                -- The cluster's marker role is a member of all of the cluster's roles. The control roles that only a
+                -- taken-over server has are members of none.
+                WHEN m.tenant IS NULL THEN m.name IN ('ctl_replicator', 'ctl_dump', 'ctl_load', 'ctl_move', 'ctl_audit')
+                    AND (m.name, g.name) <> ('ctl_dump', 'pg_read_all_data')
+                WHEN g.ours AND g.name IN ('ctl_load', 'ctl_move') THEN m.name !~ '_new_[0-9a-f]{16}$'
                 WHEN m.tenant IS DISTINCT FROM g.tenant THEN true
                 ELSE m.name ~ '_(read|login|former)$'
                     OR g.name ~ '_former$' AND m.name !~ '_(ddl|mig|dump)$'
@@ -122,7 +124,9 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
             "SELECT NULL::text, format('role %s: has more than a control role needs', r.name)
              FROM roles r JOIN pg_roles a ON a.oid = r.oid
              WHERE r.ours AND r.tenant IS NULL
-               AND (a.rolsuper OR a.rolcreaterole OR a.rolcreatedb OR a.rolreplication OR a.rolbypassrls OR a.rolcanlogin)"
+               AND (a.rolsuper OR a.rolcreaterole OR a.rolcreatedb
+                    OR a.rolreplication AND r.name <> 'ctl_replicator' OR a.rolbypassrls AND r.name <> 'ctl_dump'
+                    OR a.rolcanlogin AND r.name NOT IN ('ctl_replicator', 'ctl_dump'))"
         ),
     ),
     (

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use super::reader;
 use crate::backup::unlogged;
 use crate::error::Error;
-use crate::identifiers::{Ident, literal, ours};
+use crate::identifiers::{Ident, literal, ours, quoted};
 use crate::scram::random_password;
 use crate::server::Server;
 
@@ -27,7 +27,7 @@ const SETTINGS: &str = "SELECT DISTINCT ON (lower(name)) lower(name), setting FR
 pub struct Login {
     pub role: Ident,
     pub password: Zeroizing<String>,
-    /// The id that the tenant had then, which is its database's name.
+    /// The id that the tenant had then. See [`Server::database`] for its database's name.
     pub database: TenantId,
 }
 
@@ -39,14 +39,14 @@ impl Login {
     }
 
     /// The line for `pg_hba.conf` that admits the login to its database.
-    pub fn hba_rule(&self) -> String {
-        format!("local {} {} scram-sha-256\n", self.database, self.role.as_str())
+    pub fn hba_rule(&self, scratch: &Server) -> String {
+        format!("local {} {} scram-sha-256\n", quoted(&scratch.database(&self.database)), self.role.as_str())
     }
 
     /// Creates the role on `scratch`, gives that server the time zone and formats of `live`, and makes it reload its
     /// files. Returns warnings about data that the WAL does not hold.
     pub async fn admit(&self, scratch: &Server, live: &Server) -> Result<Vec<String>, Error> {
-        let database = self.database.as_str();
+        let database = &scratch.database(&self.database);
         let mut session = scratch.control(database).await?;
         // Keep the database's event triggers from firing. They may need a library that only the live server loads.
         let mut statements = vec!["SET LOCAL session_replication_role = replica".to_owned()];
@@ -79,7 +79,7 @@ impl Login {
             format!("ALTER ROLE {role} SET default_transaction_read_only = on"),
             format!("ALTER ROLE {role} SET lo_compat_privileges = off"),
             // A move may have closed the database at that time.
-            format!("GRANT CONNECT ON DATABASE {} TO {role}", Ident::of(id).quoted()),
+            format!("GRANT CONNECT ON DATABASE {} TO {role}", quoted(&scratch.database(id))),
             // The reader lacks tables with a restrictive policy, and those that a channel withholds from it. A repair
             // needs every table that the application can read.
             format!(

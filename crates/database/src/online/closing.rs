@@ -1,7 +1,7 @@
 //! Closes a tenant's database for the switch at the end of a move, by revoking `CONNECT` from the tenant's roles.
 //!
 //! The revocation is in the WAL, so the database stays closed if a standby is promoted. The dump role keeps its own
-//! `CONNECT`, so that it can take the last backup. On a shared server, [`close`] and [`reopen`] are not used. There,
+//! `CONNECT`, so that it can take the last backup. On an external server, [`close`] and [`reopen`] are not used. There,
 //! the agent's admission logic changes `CONNECT` and sets [`MARK`].
 
 use std::time::Duration;
@@ -117,8 +117,8 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
     }
 }
 
-/// Fails if a person is connected to the tenant's database as the superuser. Neither closing nor freezing the tenant
-/// would stop that session's writes. This check is for servers that the agent runs itself.
+/// Fails if anyone but the agent is connected to the tenant's database as a superuser. Neither closing nor freezing
+/// the tenant would stop that session's writes. This check is for servers that the agent runs itself.
 ///
 /// Ending the session would not help, because psql reconnects. `reeve-agent psql` refuses to open a new session once
 /// the tenant is closed or frozen; see [`is_moving_query`].
@@ -127,8 +127,9 @@ pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Res
     // Instead, count every superuser session whose `application_name` lacks the agent's mark.
     let sessions = || {
         let query = "SELECT pid FROM pg_stat_activity \
-            WHERE datname = $1 AND usename = $2 AND backend_type = 'client backend' AND application_name !~ $3";
-        let query = sqlx::query_scalar::<_, i32>(query).bind(tenant.as_str());
+            WHERE datname = $1 AND backend_type = 'client backend' AND NOT (usename = $2 AND application_name ~ $3) \
+                AND usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper)";
+        let query = sqlx::query_scalar::<_, i32>(query).bind(server.database(tenant));
         query.bind(SUPERUSER).bind(MARKED).fetch_all(server)
     };
     let (began, mut open) = (Instant::now(), sessions().await?);
@@ -151,7 +152,8 @@ pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Res
 pub fn is_moving_query() -> String {
     format!(
         "SELECT EXISTS (SELECT FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
-         WHERE d.classoid = 'pg_authid'::regclass AND starts_with(r.rolname, current_database() || '_') \
+         WHERE d.classoid = 'pg_authid'::regclass AND starts_with(r.rolname, coalesce( \
+            (SELECT min(a.tenant) FROM {ADOPTED} a WHERE a.datname = current_database()), current_database()::text) || '_') \
          AND d.description IN ({}, {})) AS is_moving",
         literal(MARK),
         literal(FROZEN)

@@ -93,7 +93,7 @@ pub async fn create(
     if capabilities.has(Capability::BypassRls) {
         statements.push(format!("ALTER ROLE {name} BYPASSRLS"));
     }
-    if route == Route::Network && !server.is_shared() {
+    if route == Route::Network && !server.is_external() {
         statements.push(roles::create_if_missing(MOVE_ROLE, "NOLOGIN"));
         statements.push(format!("GRANT {MOVE_ROLE} TO {name}"));
     }

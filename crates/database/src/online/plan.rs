@@ -57,7 +57,7 @@ pub async fn inspect(source: &Source) -> Result<MovePlan, Error> {
         let why = format!("the source runs PostgreSQL {major}, and {OLDEST_MAJOR} or later is needed");
         return Ok(MovePlan { obstacles: vec![why], ..MovePlan::default() });
     }
-    let remedy = match source.server().is_some_and(|server| !server.is_shared()) {
+    let remedy = match source.server().is_some_and(|server| !server.is_external()) {
         true => "run `reeve group config set GROUP wal_level=logical`, then `reeve group restart GROUP`",
         false => {
             "set it and restart the server (on RDS and Aurora: rds.logical_replication = 1; on Cloud SQL: \

@@ -172,8 +172,8 @@ pub async fn remove(source: &Source) -> Result<(), Error> {
 pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     let rows: Vec<(String, String, bool, i64, i64)> =
         sqlx::query_as(server.fill(ON_SERVER)).fetch_all(server).await?;
-    // The agent cannot watch a shared server's free disk space, so it applies a fixed limit if the server has none.
-    let otherwise = server.is_shared().then_some(SHARED_WAL_BYTES_MAX.unsigned_abs());
+    // The agent cannot watch an external server's free disk space, so it applies a fixed limit if the server has none.
+    let otherwise = server.is_external().then_some(SHARED_WAL_BYTES_MAX.unsigned_abs());
     let slot = |(name, database, is_on_standby, retained, limit): (String, String, bool, i64, i64)| Slot {
         name,
         database,

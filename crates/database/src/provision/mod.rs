@@ -72,8 +72,8 @@ pub async fn create_database(
     Ok(warnings)
 }
 
-/// The `CREATE DATABASE` option that makes a new database refuse connections on a shared server. Reeve has no HBA
-/// rules there, so any login could otherwise connect before `PUBLIC` loses its privileges.
+/// The `CREATE DATABASE` option that makes a new database refuse connections on a shared server. Reeve's HBA rules
+/// are not the only ones there, so any login could otherwise connect before `PUBLIC` loses its privileges.
 fn closed_at_first(server: &Server) -> &'static str {
     match server.is_shared() {
         true => " ALLOW_CONNECTIONS false",
@@ -273,7 +273,7 @@ pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, 
 /// instance needs this once, and repeating it is safe. For a shared server, call `shared::claim` instead.
 pub async fn create_owner(server: &Server) -> Result<(), Error> {
     if server.is_shared() {
-        return Err(Error::permanent("SHARED", "an external server may have databases that are not Reeve's"));
+        return Err(Error::permanent("SHARED", "a shared server may have databases that are not Reeve's"));
     }
     let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
         .fetch_one(server)

@@ -2,7 +2,8 @@
 //! database that it does not know.
 //!
 //! The slugs are in a table in the database `postgres`, to which no tenant can connect. A comment on a role would not
-//! do, because every tenant can read the comments on all roles. Use this module only on Reeve's own servers.
+//! do, because every tenant can read the comments on all roles. Never use this module on a shared server,
+//! whose database `postgres` is not Reeve's.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The login that dumps one tenant's databases on a shared server.
+//! The login that dumps one tenant's databases on an external server.
 //!
 //! The login has the privileges of the tenant's own roles. It does not get `pg_read_all_data`, which would also give
 //! access to unrelated databases. Each agent process has its own password for the login, and [`admit`] sets that

@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, PgConnection};
 use crate::error::{Error, OWNS_SHARED_OBJECT};
 use crate::identifiers::{Ident, literal, quoted};
 pub use crate::server::connector::DUMP_ROLE;
-use crate::server::{Server, Statement};
+use crate::server::{Server, Statement, adopted};
 
 /// The role with which a group's standbys replicate.
 pub const REPLICATOR: &str = "ctl_replicator";
@@ -24,10 +24,10 @@ pub(crate) const LOAD_ROLE: &str = "ctl_load";
 /// `online::login`.
 pub(crate) const MOVE_ROLE: &str = "ctl_move";
 
-/// Lets the dump role log in to a database. If the server is not shared and the role can already log in, nothing is
+/// Lets the dump role log in to a database. If the agent runs the server and the role can already log in, nothing is
 /// written.
 pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
-    match server.is_shared() {
+    match server.is_external() {
         true => dump_login::admit(server, database).await,
         false => admit_dump_in(server, &mut server.control("postgres").await?, database).await,
     }
@@ -35,11 +35,20 @@ pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
 
 /// Like [`admit_dump`], in an open admin session.
 pub async fn admit_dump_in(server: &Server, session: &mut PgConnection, database: &str) -> Result<(), Error> {
-    if server.is_shared() {
+    if server.is_external() {
         return dump_login::admit(server, database).await;
     }
     if !is_dump_admitted(session, database).await? {
-        let create = create_if_missing(DUMP_ROLE, "LOGIN BYPASSRLS IN ROLE pg_read_all_data");
+        if let Some(tenant) = server.tenant_of_database(database) {
+            adopted::refuse_foreign_database(server, &tenant).await?;
+        }
+        let mut definition = "LOGIN BYPASSRLS IN ROLE pg_read_all_data".to_owned();
+        if server.is_shared() {
+            // Old logins may create large objects, which `pg_read_all_data` does not cover. The setting is made
+            // together with the role, because two sessions cannot alter a role at once.
+            definition += &format!("; ALTER ROLE {DUMP_ROLE} SET lo_compat_privileges = on");
+        }
+        let create = create_if_missing(DUMP_ROLE, &definition);
         let script = format!("{create}; GRANT CONNECT ON DATABASE {} TO {DUMP_ROLE}", quoted(database));
         sqlx::raw_sql(AssertSqlSafe(script)).execute(session).await?;
     }

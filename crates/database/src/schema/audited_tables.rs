@@ -112,7 +112,7 @@ async fn warnings(server: &Server, session: &mut PgConnection) -> Result<Vec<Str
     let mut warnings = Vec::new();
     let is_loaded =
         sqlx::query_scalar::<_, bool>("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
-    if server.is_shared() {
+    if server.is_external() {
         warnings.push(format!(
             "Reeve records no read or write of audited tables on an external server; the provider's log records \
              them if the server runs pgaudit with pgaudit.role = '{AUDIT_ROLE}'"

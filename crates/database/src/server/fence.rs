@@ -1,5 +1,6 @@
 //! Checks two things for each new session on a shared server: that the database is Reeve's, and that this agent holds
-//! the group's advisory lock. Only the agent that holds this lock may manage the server; see `acting`.
+//! the group's advisory lock. Only the agent that holds this lock may manage an external server; see `acting`. A
+//! taken-over server has no such lock.
 //!
 //! This check keeps a replaced agent from opening new sessions. The agent that takes over the lock also ends the
 //! replaced agent's open sessions, so the replaced agent cannot change anything.

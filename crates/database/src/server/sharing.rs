@@ -39,7 +39,7 @@ pub const FOREIGN: &str = "FOREIGN_OBJECT";
 pub const CANARY: &str = "ctl_canary";
 const OWNER: &str = "ctl_owner";
 /// The roles that Reeve creates on each server that the agent runs, in addition to the owner role.
-pub(crate) const LOCAL_ROLES: [&str; 5] = ["ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
+const LOCAL_ROLES: [&str; 5] = ["ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
 const CLAIMS: &str = "SELECT rolname::text, coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles \
     WHERE starts_with(rolname, 'ctl_mark_') ORDER BY rolname = $1 DESC, oid";
 

@@ -31,7 +31,7 @@ pub async fn open(connector: &Connector) -> io::Result<Box<dyn Stream>> {
 }
 
 /// Asks the server for TLS. If the server agrees, the caller must start the TLS handshake next.
-pub(super) async fn offers_tls(socket: &mut TcpStream) -> io::Result<bool> {
+pub async fn offers_tls(socket: &mut TcpStream) -> io::Result<bool> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     socket.write_all(&request).await?;

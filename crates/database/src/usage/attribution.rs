@@ -12,7 +12,7 @@ const UNADOPTED_DATABASES: &str = "(SELECT *, datname AS known_as FROM pg_databa
 const IS_OF_ADOPTED: &str = "(datname, left(usename, 14)) IN (SELECT a.datname, a.tenant FROM {adopted} a)";
 const IS_OLD_LOGIN: &str = "coalesce(\
     datname IN (SELECT a.datname FROM {adopted} a WHERE NOT a.is_sealed) \
-    AND usename NOT IN ({account}, {owner}) AND usename !~ '^t_[0-9a-f]{12}(_|$)', false)";
+    AND usename <> {account} AND usename !~ '^(t_[0-9a-f]{12}(_|$)|ctl_)', false)";
 
 /// Like [`Server::fill`], with more placeholders. Each is a condition on the columns `datname` and `usename`.
 ///

@@ -3,7 +3,7 @@
 //! PostgreSQL keeps such entries, and knows their database only by its OID. Nothing tells whose database an OID was,
 //! so the entries of all dropped databases are cleared together.
 
-use super::statements::{CREATE_VIEW, IS_READY};
+use super::statements::{CREATE_VIEW, home, readiness};
 use crate::error::{Error, sqlstate_of};
 use crate::server::Server;
 
@@ -14,25 +14,31 @@ const NOT_PERMITTED: &str = "42501";
 
 /// Clears the entries on a primary. Returns false if the account cannot do that.
 ///
-/// On a server that is not shared, this first creates the extension. The standbys then have the extension too.
+/// On a server that the agent runs, this first creates the extension. The standbys then have the extension too.
 pub async fn clear_on_primary(server: &Server) -> Result<bool, Error> {
-    let (is_loaded, schema): (bool, Option<String>) = sqlx::query_as(IS_READY).fetch_one(server).await?;
-    if is_loaded && schema.is_none() && !server.is_shared() {
-        server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
+    let (is_loaded, schema) = readiness(server).await?;
+    if is_loaded && schema.is_none() && !server.is_external() {
+        server.in_one_transaction(home(server), &CREATE_VIEW.map(str::to_owned)).await?;
     }
     clear(server).await
 }
 
 /// Clears the entries. Returns false if the extension or the privilege is missing.
 pub async fn clear(server: &Server) -> Result<bool, Error> {
-    let (is_loaded, schema): (bool, Option<String>) = sqlx::query_as(IS_READY).fetch_one(server).await?;
+    let (is_loaded, schema) = readiness(server).await?;
     // A server that runs without the library has no entries.
     let Some(schema) = schema.filter(|_| is_loaded) else {
         return Ok(!is_loaded);
     };
-    // `IS_READY` returns the schema's name already quoted, so it is safe to put into the SQL.
-    match sqlx::query(sqlx::AssertSqlSafe(CLEAR.replace("{schema}", &schema))).execute(server).await {
-        Ok(_) => Ok(true),
+    let mut session = server.acquire(home(server)).await?;
+    // The schema's name is already quoted, so it is safe to put into the SQL.
+    let cleared =
+        sqlx::query(sqlx::AssertSqlSafe(CLEAR.replace("{schema}", &schema))).execute(&mut session).await;
+    match cleared {
+        Ok(_) => {
+            server.release(home(server), session).await;
+            Ok(true)
+        }
         Err(error) if sqlstate_of(&error).is_some_and(|code| code == NOT_PERMITTED) => Ok(false),
         Err(error) => Err(error.into()),
     }

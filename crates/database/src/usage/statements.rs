@@ -43,10 +43,10 @@ const SESSION_TEXTS: &str = "
     SELECT query_id, min(query) FROM pg_stat_activity
     WHERE datname::text = $1 AND {is_service} AND query_id = ANY ($2) GROUP BY 1";
 /// The schema's name is returned already quoted, so it is safe to put into SQL.
-pub(super) const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
+const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
     (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')";
-/// Creates the view `pg_stat_statements` in the database `postgres`, to which no tenant can connect. The preloaded
-/// library collects statistics even before the view exists.
+/// Creates the view `pg_stat_statements` in the database [`home`]. The preloaded library collects statistics even
+/// before the view exists.
 pub(super) const CREATE_VIEW: [&str; 2] = [
     "SET LOCAL synchronous_commit = local",
     "CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA public",
@@ -131,8 +131,7 @@ impl Statements {
         drop(history);
         ranking.statements.truncate(LISTED_MAX + own_statements::COUNT);
         let ids: Vec<i64> = ranking.statements.iter().map(|(id, _)| *id).collect();
-        let query = sqlx::query_as(in_schema(server, TEXTS, &schema)).bind(&name).bind(ids);
-        let texts: Vec<(i64, String)> = query.fetch_all(server).await?;
+        let texts = recorded_texts(server, &schema, &name, &ids).await?;
         activity.statements = described(server, &ranking.statements, &BTreeMap::from_iter(texts));
         activity.statements_start_time = knows_resets.then(|| time::timestamp(ranking.start));
         activity.statements_incomplete = ranking.is_incomplete;
@@ -154,11 +153,36 @@ pub async fn texts(
         .fetch_all(server)
         .await?;
     if let Ok(schema) = schema(server, false).await? {
-        let query = sqlx::query_as(in_schema(server, TEXTS, &schema)).bind(&name).bind(ids);
-        let recorded: Vec<(i64, String)> = query.fetch_all(server).await?;
-        texts.extend(recorded);
+        texts.extend(recorded_texts(server, &schema, &name, &ids).await?);
     }
     Ok(BTreeMap::from_iter(texts))
+}
+
+async fn recorded_texts(
+    server: &Server,
+    schema: &str,
+    database: &str,
+    ids: &[i64],
+) -> Result<Vec<(i64, String)>, Error> {
+    let mut session = server.acquire(home(server)).await?;
+    let query = sqlx::query_as(in_schema(server, TEXTS, schema)).bind(database).bind(ids);
+    let texts = query.fetch_all(&mut session).await?;
+    server.release(home(server), session).await;
+    Ok(texts)
+}
+
+/// The database that has the view. No tenant can connect to it. A taken-over server's database `postgres` must stay as
+/// it is, so the view is in the canary there.
+pub(super) fn home(server: &Server) -> &str {
+    if server.is_taken_over() { server.canary() } else { "postgres" }
+}
+
+/// Whether the library is loaded, and the quoted schema of the view, if it exists.
+pub(super) async fn readiness(server: &Server) -> Result<(bool, Option<String>), Error> {
+    let mut session = server.acquire(home(server)).await?;
+    let found = sqlx::query_as(IS_READY).fetch_one(&mut session).await?;
+    server.release(home(server), session).await;
+    Ok(found)
 }
 
 /// Gives the statements their texts, and leaves out Reeve's own statements.
@@ -184,9 +208,9 @@ fn described(
 
 /// Returns the schema of the view `pg_stat_statements`. On a primary, creates the view if it is missing.
 async fn schema(server: &Server, is_primary: bool) -> Result<Result<String, Missing>, Error> {
-    let (is_loaded, schema): (bool, Option<String>) = sqlx::query_as(IS_READY).fetch_one(server).await?;
-    // Reeve must not change the database `postgres` of a shared server, so it cannot create the view there.
-    if server.is_shared() && !(is_loaded && schema.is_some()) {
+    let (is_loaded, schema) = readiness(server).await?;
+    // Reeve must not change the database `postgres` of an external server, so it cannot create the view there.
+    if server.is_external() && !(is_loaded && schema.is_some()) {
         return Ok(Err(NOT_PROVIDED));
     }
     if !is_loaded {
@@ -200,14 +224,18 @@ async fn schema(server: &Server, is_primary: bool) -> Result<Result<String, Miss
     if !is_primary {
         return Ok(Err("the view pg_stat_statements has not reached this standby yet; try again"));
     }
-    server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
+    server.in_one_transaction(home(server), &CREATE_VIEW.map(str::to_owned)).await?;
     Ok(Ok("public".to_owned()))
 }
 
 /// Returns a snapshot without entries. `None` if the extension is too old to report its resets.
 async fn resets(server: &Server, schema: &str) -> Result<Option<Snapshot>, Error> {
+    let mut session = server.acquire(home(server)).await?;
     let row: Result<(i64, i64, i64), sqlx::Error> =
-        sqlx::query_as(in_schema(server, RESETS, schema)).fetch_one(server).await;
+        sqlx::query_as(in_schema(server, RESETS, schema)).fetch_one(&mut session).await;
+    if row.is_ok() {
+        server.release(home(server), session).await;
+    }
     match row.map_err(Error::from) {
         Ok((at, reset, evictions)) => Ok(Some(Snapshot {
             at: Stamp(unsigned(at)),
@@ -225,8 +253,10 @@ async fn totals(
     schema: &str,
     database: Option<&str>,
 ) -> Result<BTreeMap<Key, Counts>, Error> {
+    let mut session = server.acquire(home(server)).await?;
     let rows: Vec<TotalsRow> =
-        sqlx::query_as(in_schema(server, TOTALS, schema)).bind(database).fetch_all(server).await?;
+        sqlx::query_as(in_schema(server, TOTALS, schema)).bind(database).fetch_all(&mut session).await?;
+    server.release(home(server), session).await;
     let entries = rows.into_iter().map(|(database, role, query, calls, rows, total_ms, max_ms)| {
         let key = Key { database: database as u32, role: role as u32, query };
         (key, Counts { calls: unsigned(calls), rows: unsigned(rows), total_ms, max_ms })

@@ -11,7 +11,8 @@ const WITH_SUBFOLDERS: &str = "
     SELECT name, (pg_stat_file(concat_ws('/', 'base/pgsql_tmp', name, part), true)).size
     FROM pg_ls_dir('base/pgsql_tmp', true, false) AS name
     LEFT JOIN LATERAL (SELECT pg_ls_dir('base/pgsql_tmp/' || name, true, false) WHERE name LIKE '%fileset')
-        AS shared (part) ON true";
+        AS shared (part) ON true
+    UNION ALL SELECT name, size FROM pg_tablespace t, pg_ls_tmpdir(t.oid) WHERE spcname NOT IN ('pg_global', 'pg_default')";
 const WITHOUT_SUBFOLDERS: &str =
     "SELECT name, size FROM pg_tablespace t, pg_ls_tmpdir(t.oid) WHERE spcname <> 'pg_global'";
 const BY_DATABASE: &str = "SELECT a.datname::text, coalesce(sum(f.size), 0)::bigint FROM ({files}) f \
@@ -20,7 +21,7 @@ const BY_DATABASE: &str = "SELECT a.datname::text, coalesce(sum(f.size), 0)::big
 
 /// Sets `temp_file_bytes` of each database in the report. After an error, the figures stay unset.
 pub async fn fill(server: &Server, report: &mut Report) -> Result<(), Error> {
-    let files = if server.is_shared() { WITHOUT_SUBFOLDERS } else { WITH_SUBFOLDERS };
+    let files = if server.is_external() { WITHOUT_SUBFOLDERS } else { WITH_SUBFOLDERS };
     let query = sqlx::query_as(sqlx::AssertSqlSafe(BY_DATABASE.replace("{files}", files)));
     let rows: Vec<(String, i64)> = query.fetch_all(server).await?;
     for load in report.databases.values_mut() {

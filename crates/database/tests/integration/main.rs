@@ -32,6 +32,7 @@ mod apply;
 mod backup;
 mod capabilities;
 mod checks;
+mod conversion;
 mod data_loss;
 mod database_names;
 mod decoding;

@@ -1,5 +1,5 @@
 //! Keeps the privileges on PostgreSQL's own catalogs and functions, such as a pooler's `SELECT` on `pg_authid`. Each
-//! database has its own. On a server that Reeve runs, the isolation check allows no such privilege.
+//! database has its own. On a server that is not shared, the isolation check allows no such privilege.
 
 use std::collections::BTreeSet;
 

@@ -13,6 +13,9 @@ WITH objects (object, part, owner, acl, initial) AS (
     SELECT 'ROUTINE ' || p.oid::regprocedure::text, '', proowner, proacl, coalesce(initprivs, acldefault('f', proowner))
     FROM pg_proc p LEFT JOIN pg_init_privs i ON (i.classoid, i.objoid, i.objsubid) = (p.tableoid, p.oid, 0)
     WHERE p.oid < 16384 AND proacl IS NOT NULL AND proname NOT IN ('lo_create', 'lo_creat', 'lo_from_bytea')
+        -- A move's freeze revokes these for a while.
+        AND NOT (proname IN ('nextval', 'setval', 'lo_put', 'lowrite', 'lo_truncate', 'lo_truncate64', 'lo_unlink')
+            AND EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_freeze'))
 )
 SELECT json_build_object('object', object, 'privilege', privilege_type || part, 'role', pg_get_userbyid(nullif(grantee, 0)),
     'is_grantable', is_grantable, 'is_revoked', is_revoked)::text

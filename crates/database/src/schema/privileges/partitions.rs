@@ -14,6 +14,8 @@ use crate::server::Server;
 use crate::server::adopted::with_this_tenant;
 use crate::server::capabilities::Capability;
 
+/// The name prefix of the event trigger's function in the agent's schema.
+const PREFIX: &str = "partitions_";
 const PARENTS: &str = include_str!("partition_parents.sql");
 const REVOKES: &str = include_str!("partition_revokes.sql");
 const GUARD: &str = include_str!("partition_guard.sql");
@@ -32,12 +34,22 @@ pub async fn protect(server: &Server, database: &str) -> Result<(), Error> {
     let protecting = async {
         // The trigger comes first, so that it covers a partition that is created meanwhile.
         if lack_guard(server, &mut server.control(database).await?).await? {
-            let guard = server.fill(GUARD).0.replace("$revokes", &filled(REVOKES));
-            server.in_one_transaction(database, &[agent_schema::create("partitions_", &guard)]).await?;
+            server.in_one_transaction(database, &[create_guard(server)]).await?;
         }
         server.in_one_transaction(database, &[close_statement()]).await
     };
     protecting.await.map_err(|error| error.of("closing the partitions of tables with restricted access"))
+}
+
+/// SQL that replaces the event trigger of the session's database, if it has one. The trigger names the agent's account.
+pub(crate) async fn renewal(server: &Server, session: &mut PgConnection) -> Result<Option<String>, Error> {
+    let query = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_partitions')";
+    let has_guard: bool = sqlx::query_scalar(query).fetch_one(session).await?;
+    Ok(has_guard.then(|| format!("{}; {}", agent_schema::remove(PREFIX), create_guard(server))))
+}
+
+fn create_guard(server: &Server) -> String {
+    agent_schema::create(PREFIX, &server.fill(GUARD).0.replace("$revokes", &filled(REVOKES)))
 }
 
 /// SQL that closes the open partitions whose owner's privileges the session has.

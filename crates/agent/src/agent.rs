@@ -31,7 +31,7 @@ use crate::executor::StepExecutor;
 use crate::executor::fence::Fence;
 use crate::executor::journal::Journal;
 use crate::external::External;
-use crate::hosting::Hosting;
+use crate::hosting::{Hosting, old_logins};
 use crate::identity::IdentityFiles;
 use crate::identity::hostnames::CertificateHostnames;
 use crate::isolation_loop::{self, HostedTenants};
@@ -265,6 +265,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         let repairs_changed = isolation.plan().repair.contains(&Rule::Password);
         let repair = lost_logins::run(executor.clone(), checker.clone(), repairs_changed);
         tasks.spawn("lost logins", repair);
+    }
+    if hosting.server().is_shared() {
+        tasks.spawn("old logins", old_logins::run(hosting.clone()));
     }
     tasks.spawn("isolation checks", isolation_loop::run(isolation, executor, hosted));
     tasks.spawn("health checks", checker.run());

@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use reeve_domain::TenantId;
 use reeve_host::installation::emergency_psql::{self as psql, Instance};
+use reeve_host::installation::inherited;
 
 use crate::config::Config;
 use crate::records;
@@ -41,7 +42,11 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
              Connect with the provider's administrator account; the provider's log records that account's actions"
         );
     }
-    let database = database_of(&arguments.tenant, || records::hosted_slugs(&config.data_dir))?;
+    let id = database_of(&arguments.tenant, || records::hosted_slugs(&config.data_dir))?;
+    // A tenant's id must work even if the agent's folder cannot be read.
+    let mut adopted = inherited::adopted_names(&config.data_dir.join("doors")).unwrap_or_default();
+    let database =
+        TenantId::parse(&id).ok().and_then(|tenant| adopted.remove(&tenant)).unwrap_or_else(|| id.clone());
     let postgres = &config.postgres;
     let instance = Instance {
         bin_dir: postgres.bin_dir.as_deref(),
@@ -56,10 +61,10 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
         "Superuser in {database} on {}. Every statement is written to the audit log as os:{person}.",
         config.name
     );
-    if is_unrecorded(&database, &config.data_dir) {
+    if is_unrecorded(&id, &config.data_dir) {
         eprintln!(
             "This host has no record of that tenant. If the tenant is moving here, this database is dropped at the \
-             switch, with your changes. `reeve tenant get {database}` shows the tenant's group."
+             switch, with your changes. `reeve tenant get {id}` shows the tenant's group."
         );
     }
     if arguments.command.is_empty() && std::io::stdin().is_terminal() {
@@ -82,8 +87,8 @@ fn is_unrecorded(database: &str, data_dir: &Path) -> bool {
     })
 }
 
-/// Resolves a slug, a tenant id or a database name to a database name. `hosted` returns the slug and the id of each
-/// tenant on this host.
+/// Resolves a slug, a tenant id or a database name to a tenant id or a database name. `hosted` returns the slug and
+/// the id of each tenant on this host.
 fn database_of(
     name: &str,
     hosted: impl FnOnce() -> std::io::Result<Vec<(String, TenantId)>>,

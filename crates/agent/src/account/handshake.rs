@@ -27,6 +27,7 @@ pub async fn response(
         port: connector.port,
         ca: ca.clone(),
         verify: *verify,
+        certified_name: None,
         user: user.to_owned(),
         database: database.to_owned(),
         replication: None,

@@ -296,10 +296,10 @@ impl Runner {
         }
     }
 
-    /// On an external server, drops the slots that retain too much WAL. The agent must enforce this limit itself,
-    /// because only the provider can set `max_slot_wal_keep_size` on such a server.
+    /// On a shared server, drops the slots that retain too much WAL. The agent must enforce this limit itself,
+    /// because `max_slot_wal_keep_size` would apply to other programs' slots too.
     async fn limit_wal(&mut self) -> Result<(), Error> {
-        if self.context.hosting.own().is_some() || self.streams.is_empty() {
+        if !self.context.hosting.server().is_shared() || self.streams.is_empty() {
             return Ok(());
         }
         let behind = slots::too_far_behind(self.context.hosting.server()).await?;

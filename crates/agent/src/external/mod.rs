@@ -12,7 +12,6 @@
 mod acting;
 mod admission;
 mod monitor;
-mod old_logins;
 mod reader;
 mod sessions;
 mod start;
@@ -43,7 +42,7 @@ use tokio::time::Instant;
 
 use self::admission::Admission;
 use self::monitor::Observation;
-use self::old_logins::Sightings;
+pub(crate) use self::monitor::in_time;
 use self::reader::Reader;
 use self::sync::Answer;
 use crate::config::{AdvertisedEndpoint, ExternalSettings};
@@ -70,8 +69,6 @@ struct Shared {
     admission: Admission,
     reader: Reader,
     desired_logins: DesiredLogins,
-    /// Held during a sample, so that an older sample never replaces a newer one.
-    old_logins: tokio::sync::Mutex<Sightings>,
     streams: StreamState,
     mode: watch::Sender<Mode>,
     status: watch::Sender<Status>,
@@ -219,12 +216,6 @@ impl External {
     /// Ends all sessions of these roles. The roles must already be unable to log in.
     pub async fn end_all_of(&self, logins: &[Ident]) -> Result<(), Error> {
         sessions::end_all_of(self.server(), logins).await
-    }
-
-    /// The old logins of one unsealed tenant or of all, and when each was last seen. Takes a new sample first.
-    pub(crate) async fn old_logins(&self, tenant: Option<&TenantId>) -> Result<Vec<v1::OldLogin>, Error> {
-        old_logins::sample(self).await?;
-        Ok(self.0.old_logins.lock().await.list(tenant))
     }
 
     /// Whether a failure with the SQLSTATE `code` was caused by an outage. The SQLSTATE alone proves nothing, because

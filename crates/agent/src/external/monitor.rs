@@ -343,7 +343,7 @@ pub(super) async fn identity(session: &mut PgConnection) -> Result<(String, u32)
 }
 
 /// Runs `work` with a timeout, in case the server has vanished without closing its connections.
-pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     const TIMEOUT: Duration = Duration::from_secs(30);
     timeout(TIMEOUT, work).await.unwrap_or_else(|_| Err(no_answer()))
 }

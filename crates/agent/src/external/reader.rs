@@ -52,7 +52,7 @@ impl Reader {
     }
 
     /// A handle to the reader, while clients may use it.
-    pub(super) fn server(&self) -> Option<Arc<Server>> {
+    pub(crate) fn server(&self) -> Option<Arc<Server>> {
         self.usable.lock().clone()
     }
 

@@ -21,7 +21,7 @@ use super::admission::{self, Admission};
 use super::monitor::{LOGIN_PAUSE_MAX, LOGIN_PAUSE_MIN, Monitor, READ_PAUSE_MAX, WRONG_PASSWORD, in_time};
 use super::reader::{self, Reader};
 use super::sync::{self, Answer, CALL_TIMEOUT_MAX};
-use super::{External, Shared, acting, old_logins};
+use super::{External, Shared, acting};
 use crate::account;
 use crate::config::{Config, ExternalSettings};
 
@@ -78,7 +78,6 @@ impl External {
             server,
             observer,
             desired_logins,
-            old_logins: Default::default(),
             streams: Default::default(),
             mode: watch::Sender::new(Mode::Standby),
             status: watch::Sender::default(),
@@ -93,7 +92,6 @@ impl External {
         tasks.spawn("acting", acting::run(external.clone()));
         tasks.spawn("admission list", admission::follow(external.clone()));
         tasks.spawn("admission", admission::enforce(external.clone()));
-        tasks.spawn("old logins", old_logins::run(external.clone()));
         if settings.reader().is_some() {
             tasks.spawn("reader endpoint", reader::run(external.clone()));
         }

@@ -1,9 +1,15 @@
 //! Controls logins: with `pg_hba.conf` on a server that the agent runs, and with `CONNECT` on an external server.
+//!
+//! A taken-over server needs both, because its old HBA rules admit logins that are not Reeve's. There a tenant has
+//! `CONNECT` while it is in service, and a suspension changes only the HBA rules.
 
-use reeve_database::Error;
+use reeve_database::adoption::set_admission;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::online::closing;
+use reeve_database::tenant::TenantSpec;
+use reeve_database::{Error, provision};
 use reeve_domain::TenantId;
+use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::sessions;
 use sqlx::PgConnection;
 use tokio::sync::{Mutex, oneshot};
@@ -26,6 +32,72 @@ impl Hosting {
         match self {
             Hosting::Own(host) => host.hba().allowlist_of(tenant).is_some(),
             Hosting::External(external) => external.admission().has_rules(tenant),
+        }
+    }
+
+    /// Puts the tenant in service. A blocked tenant is still refused.
+    pub(crate) async fn open_tenant(&self, tenant: &TenantSpec) -> StepResult {
+        let host = match self {
+            Hosting::Own(host) => host,
+            Hosting::External(external) => return external.admission().open(&tenant.id).await,
+        };
+        let had_rules = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
+        // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
+        self.write_rules(tenant).await?;
+        let has_granted = self.grant_connect(&tenant.id).await?;
+        let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
+        Ok(if had_rules && !has_granted { Outcome::AlreadyTrue(proof) } else { Outcome::Done(proof) })
+    }
+
+    /// Writes the tenant's HBA rules, if the agent runs the server. Its migration role can then log in.
+    pub(crate) async fn write_rules(&self, tenant: &TenantSpec) -> Result<(), Error> {
+        let Some(host) = self.own() else {
+            return Ok(());
+        };
+        self.refresh_adopted().await?;
+        host.hba().set_allowlist(&tenant.id, Some(tenant.allowlist.clone())).await
+    }
+
+    /// On a taken-over server, grants `CONNECT` to a tenant that has rules and is not closed for a move. Returns whether
+    /// that changed anything. A missing database is no error, because a rollback must be able to finish.
+    pub(crate) async fn grant_connect(&self, tenant: &TenantId) -> Result<bool, Error> {
+        let server = self.server();
+        let is_due = server.is_taken_over()
+            && self.has_rules(tenant)
+            && provision::exists(server, tenant).await?
+            && !closing::is_marked(server, tenant).await?;
+        Ok(is_due && set_admission(server, tenant, true).await?)
+    }
+
+    /// Takes the tenant out of service. Its sessions stay open.
+    pub(crate) async fn close_tenant(&self, tenant: &TenantId) -> Result<(), Error> {
+        let host = match self {
+            Hosting::Own(host) => host,
+            Hosting::External(external) => return external.admission().close(tenant).await,
+        };
+        // Revoke first, because a suspended tenant's rules are what refuses its old logins.
+        let revoked = match host.server().is_shared() {
+            true => set_admission(host.server(), tenant, false).await.map(drop),
+            false => Ok(()),
+        };
+        host.hba().set_allowlist(tenant, None).await.and(revoked)
+    }
+
+    /// Takes the tenant out of service, but revokes nothing and ends no session. An adopted database that is given
+    /// back must stay open to its old logins.
+    pub(crate) async fn forget_tenant(&self, tenant: &TenantId) -> Result<(), Error> {
+        match self {
+            Hosting::Own(host) => host.hba().set_allowlist(tenant, None).await,
+            Hosting::External(external) => external.admission().forget(tenant).await,
+        }
+    }
+
+    /// Makes a taken-over server's HBA rules follow the adoptions that the server records. Call it after one has begun
+    /// or ended.
+    pub(crate) async fn refresh_adopted(&self) -> Result<(), Error> {
+        match self.own().filter(|host| host.server().is_shared()) {
+            Some(host) => host.refresh_adopted().await,
+            None => Ok(()),
         }
     }
 

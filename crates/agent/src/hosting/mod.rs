@@ -1,9 +1,11 @@
 //! The server that an agent manages: PostgreSQL on this machine, or an external server.
 //!
 //! [`Hosting`] hides the few differences between these two kinds of server from the steps and background loops.
+//! A local server that was taken over is also shared, as every external one is. For that, ask the [`Server`].
 
 mod admission;
 pub(crate) mod disable;
+pub(crate) mod old_logins;
 mod streams;
 mod support;
 

@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 use reeve_client::grpc::Api;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join};
 use reeve_database::mutant::{self, PANIC_IN_RENEWAL, RETURN_IN_RENEWAL};
+use reeve_host::installation::inherited;
 use reeve_host::{TlsFiles, disk};
 use reeve_pki::bundle;
-use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, WhoAmIRequest};
+use reeve_proto::v1::{CheckCertificateRequest, RenewRequest, TakenOverServer, WhoAmIRequest};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,6 +65,8 @@ pub enum Error {
          with a new token for the same name, and start it"
     )]
     Expired,
+    #[error("cannot read what the takeover of this host's server recorded")]
+    Takeover(#[source] reeve_database::Error),
     #[error("the registry did not accept this agent's request to join")]
     Join(#[source] reeve_client::Error),
     #[error("the certificate and key files do not match")]
@@ -228,7 +231,12 @@ impl IdentityFiles {
         let (nodes, hosts) = (&config.registry.nodes, CertificateHostnames::of(config).wanted());
         let joined = match config.external() {
             Some(_) => join::join_external_agent(nodes, &token, &own, &postgres, &hosts).await,
-            None => join::join_agent(nodes, &token, &own, &postgres, &hosts).await,
+            None => match taken_over_server(config)? {
+                Some(server) => {
+                    join::join_taken_over_agent(nodes, &token, &own, &postgres, &hosts, server).await
+                }
+                None => join::join_agent(nodes, &token, &own, &postgres, &hosts).await,
+            },
         };
         let joined = joined.map_err(Error::Join)?;
         if let Some(former) = former.map(|former| former.spiffe())
@@ -370,6 +378,17 @@ impl CaCheck {
         self.interval = wanted.unwrap_or(self.interval);
         response.renew
     }
+}
+
+/// Describes this host's server, if it is being taken over or was. Every join must send that, because the registry would
+/// otherwise forget the CA of the server's own certificate.
+fn taken_over_server(config: &Config) -> Result<Option<TakenOverServer>, Error> {
+    let origin = inherited::origin(&config.postgres.data_dir).map_err(Error::Takeover)?;
+    Ok(origin.map(|origin| TakenOverServer {
+        system_identifier: origin.system_identifier,
+        server_ca_pem: origin.certificate.map(|kept| kept.ca_pem).unwrap_or_default(),
+        agent: String::new(),
+    }))
 }
 
 /// Makes PostgreSQL reload its TLS files. Does nothing for an external server, which uses the provider's certificate.

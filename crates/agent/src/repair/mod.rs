@@ -56,6 +56,11 @@ const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_st
     AND (left(a.usename, 14) = $1 OR a.datname = $1) AND (a.datname IS DISTINCT FROM $1 \
         OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|r[ow][0-9a-f]{12}))?$'), '') <> $1 \
         OR (a.client_addr IS NOT NULL AND (NOT s.ssl OR NOT a.client_addr <<= ANY ($3::text[]::inet[]))))";
+/// The part of [`END_TENANT_SESSIONS`] that [`END_SHARED_SESSIONS`] lacks: terminates the sessions of the tenant's
+/// logins that come from a forbidden address. It has the same parameters.
+const END_FROM_ELSEWHERE: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+    WHERE usename::text ~ ('^' || $1 || '_(a|b|r[ow][0-9a-f]{12})$') AND usename::text <> ALL ($2) \
+    AND client_addr IS NOT NULL AND NOT client_addr <<= ANY ($3::text[]::inet[])";
 /// Terminates the forbidden sessions of roles that belong to no tenant. A session is forbidden if it is connected to
 /// the canary database, is a replication connection, or lacks TLS. It is also forbidden if its role was dropped. `$1`:
 /// exempt roles.
@@ -90,13 +95,16 @@ pub async fn instance(
     allowed: &AllowedObjects,
     rules: &BTreeSet<Rule>,
 ) -> Result<bool, Error> {
-    let Some(host) = hosting.own() else {
-        return canary(hosting, allowed, rules).await;
-    };
     let mut changed = false;
-    if rules.contains(&Rule::Hba) && !host.config_files().foreign_files().await.is_empty() {
+    if let Some(host) = hosting.own()
+        && rules.contains(&Rule::Hba)
+        && !host.config_files().foreign_files().await.is_empty()
+    {
         host.config_files().rewrite().await?;
         changed = true;
+    }
+    if hosting.server().is_shared() {
+        return Ok(canary(hosting, allowed, rules).await? || changed);
     }
     if rules.contains(&Rule::Grant) {
         changed |= privileges::of_instance(hosting, allowed).await?;
@@ -162,13 +170,16 @@ pub async fn tenant(
     }
     // Terminate sessions last, because a client may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
+        let is_shared = hosting.server().is_shared();
+        if is_shared {
+            changed |= end_shared_sessions(hosting.server(), allowed, tenant.as_str(), is_unsealed).await?;
+        }
         let Some(host) = hosting.own() else {
-            let ended = end_shared_sessions(hosting.server(), allowed, tenant.as_str(), is_unsealed).await?;
-            return Ok(ended || changed);
+            return Ok(changed);
         };
         let from = host.hba().allowlist_of(tenant).map(|listed| host.hba().allowed_ranges(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
-        let ended = sqlx::query(END_TENANT_SESSIONS)
+        let ended = sqlx::query(if is_shared { END_FROM_ELSEWHERE } else { END_TENANT_SESSIONS })
             .bind(tenant.as_str())
             .bind(allowed.all_roles(hosting.server()))
             .bind(&from)

@@ -15,7 +15,6 @@ use reeve_proto::v1::step_order::Input;
 
 use super::migrate::{channel, checksum};
 use super::{Context, migration_role};
-use crate::external::External;
 
 const IN_USE: &str = "OLD_LOGIN_IN_USE";
 
@@ -23,7 +22,11 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
     let Some(Input::TakeOverDatabase(order)) = context.input else {
         return Err(without_input());
     };
-    let (external, tenant, channel) = (external(context)?, context.tenant, channel(context)?);
+    let (hosting, tenant, channel) = (context.hosting, context.tenant, channel(context)?);
+    if !hosting.server().is_shared() {
+        let why = "only a database on an external or taken-over server can be adopted";
+        return Err(Error::permanent(adoption::REFUSED, why));
+    }
     let request = Request {
         database: &order.database,
         channel: Some(&channel),
@@ -32,10 +35,11 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
         large_objects: tenant.large_objects,
         allowed_extensions: &context.allowed.extensions,
     };
-    let kept =
-        adoption::take_over(context.hosting.server(), tenant, &request, &channel, context.progress).await?;
+    let warnings = Box::pin(adoption::record_adoption(hosting.server(), &tenant.id, &request)).await?;
+    hosting.write_rules(tenant).await?;
+    let kept = adoption::take_over(hosting.server(), tenant, &request, &channel, context.progress).await?;
     failpoint::at(Goal::TakeOverDatabase.as_str(), false, Failpoint::Midway).await;
-    external.admission().open(&tenant.id).await?;
+    hosting.open_tenant(tenant).await?;
     let version = kept.versions.version();
     let result = v1::DatabaseTakenOver {
         schema_version: version,
@@ -51,7 +55,7 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
             channel.label(version)
         ))
     };
-    Ok(Outcome::Done(proof.with_warnings(&kept.warnings)))
+    Ok(Outcome::Done(proof.with_warnings(&warnings).with_warnings(&kept.warnings)))
 }
 
 /// The step `return_database`.
@@ -83,8 +87,9 @@ async fn follow_history(context: &Context<'_>) -> Result<(), Error> {
 /// The undo of `take_over_database`.
 pub(super) async fn give_back(context: &Context<'_>) -> StepResult {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
-    external(context)?.admission().forget(tenant).await?;
+    context.hosting.forget_tenant(tenant).await?;
     let warnings = adoption::release(server, tenant, context.progress).await?;
+    context.hosting.refresh_adopted().await?;
     Ok(Outcome::Done(Proof::of("the database has its former owners and grants").with_warnings(&warnings)))
 }
 
@@ -93,7 +98,7 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
         return Err(without_input());
     };
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
-    let mut in_use = external(context)?.old_logins(Some(tenant)).await?;
+    let mut in_use = context.hosting.old_logins(Some(tenant)).await?;
     let now = Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs());
     let watched: Vec<Sighting> = in_use.iter().map(sighting_from_wire).collect();
     in_use.retain(|login| sighting_from_wire(login).is_in_use(now));
@@ -139,11 +144,6 @@ pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Er
         }
         _ => Ok(()),
     }
-}
-
-fn external<'a>(context: &Context<'a>) -> Result<&'a External, Error> {
-    let why = "only a database on an external server can be adopted";
-    context.hosting.external().ok_or_else(|| Error::permanent(adoption::REFUSED, why))
 }
 
 fn without_input() -> Error {

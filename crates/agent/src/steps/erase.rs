@@ -44,10 +44,10 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
     // An adopted database that is still here was not dropped by a deletion. It may be in use, so do not even close it.
     provision::refuse_adopted(context.hosting.server(), &tenant.id).await?;
     let before = databases(&context).await?;
-    match context.hosting.external().filter(|external| external.server().is_adopted(&tenant.id)) {
-        Some(external) => external.admission().forget(&tenant.id).await?,
-        None if context.hosting.has_rules(&tenant.id) => drop(hba::close(&context).await?),
-        None => {}
+    if context.hosting.server().is_adopted(&tenant.id) {
+        context.hosting.forget_tenant(&tenant.id).await?;
+    } else if context.hosting.has_rules(&tenant.id) {
+        hba::close(&context).await?;
     }
     database::drop(&context).await?;
     roles::drop(&context).await?;

@@ -1,6 +1,7 @@
 //! Adds, changes and removes a tenant's HBA rules, and terminates the sessions that the rules no longer allow.
 //!
-//! Reeve writes no HBA rules on an external server. There, the same steps grant and revoke `CONNECT`.
+//! Reeve writes no HBA rules on an external server. There, the same steps grant and revoke `CONNECT`. On a
+//! taken-over server they do both.
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::logins::roles;
@@ -21,16 +22,7 @@ const NAMED_MAX: usize = 4;
 
 /// Writes the tenant's HBA rules. They let the tenant's logins connect over TLS from the addresses in its allowlist.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
-    let tenant = context.tenant;
-    let host = match context.hosting {
-        Hosting::Own(host) => host,
-        Hosting::External(external) => return external.admission().open(&tenant.id).await,
-    };
-    let had_rules = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
-    // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
-    host.hba().set_allowlist(&tenant.id, Some(tenant.allowlist.clone())).await?;
-    let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
-    Ok(if had_rules { Outcome::AlreadyTrue(proof) } else { Outcome::Done(proof) })
+    context.hosting.open_tenant(context.tenant).await
 }
 
 /// Changes the allowlist. Refuses a change that would disconnect all of the tenant's services, unless `ends_all` is
@@ -139,10 +131,8 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     let had_rules = hosting.has_rules(&tenant.id);
     // Keep the result for later: the logins must be disabled and the sessions terminated even if this removal fails.
-    let (what, removed) = match hosting {
-        Hosting::Own(host) => ("HBA rules: removed", host.hba().set_allowlist(&tenant.id, None).await),
-        Hosting::External(external) => ("CONNECT: revoked", external.admission().close(&tenant.id).await),
-    };
+    let removed = hosting.close_tenant(&tenant.id).await;
+    let what = if hosting.own().is_some() { "HBA rules: removed" } else { "CONNECT: revoked" };
     hosting.desired_logins().revoke_all(&tenant.id)?;
     // Terminate sessions first. A session that has locked its own role's catalog row would block `ALTER ROLE`
     // indefinitely.

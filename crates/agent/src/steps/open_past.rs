@@ -49,9 +49,12 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let connection = transfer::accept(services, context, client).await?;
     connection.get_ref().0.set_nodelay(true).map_err(|error| Error::from(error).for_good())?;
     let tunnel = Tunnel::new(connection);
-    tunnel.send(greeting(&key.operation_id, &login, past.time(), past.warnings()).as_bytes()).await;
+    let database = past.server().database(&login.database);
+    tunnel
+        .send(greeting(&key.operation_id, &login, &database, past.time(), past.warnings()).as_bytes())
+        .await;
     context.progress.begin("serving read-only sessions", 0, "");
-    let relay = Arc::new(Relay::for_login(past.server(), login.role.as_str(), login.database.as_str()));
+    let relay = Arc::new(Relay::for_login(past.server(), login.role.as_str(), &database));
     let stop = async {
         tokio::time::timeout(duration, past.must_close())
             .await
@@ -70,8 +73,14 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&warning)))
 }
 
-fn greeting(operation: &str, login: &Login, micros: i64, warnings: &[String]) -> Zeroizing<String> {
-    let (role, database, password) = (login.role.as_str(), &login.database, login.password.as_str());
+fn greeting(
+    operation: &str,
+    login: &Login,
+    database: &str,
+    micros: i64,
+    warnings: &[String],
+) -> Zeroizing<String> {
+    let (role, password) = (login.role.as_str(), login.password.as_str());
     let mut text = Zeroizing::new(format!("{operation}\n{role}\n{database}\n{password}\n{micros}"));
     for warning in warnings.iter().take(WARNINGS_MAX) {
         text.push('\n');
@@ -111,10 +120,11 @@ mod tests {
     #[test]
     fn the_greeting_has_one_line_for_each_warning_and_fits_in_a_frame() {
         let login = Login::new(TenantId::from_random(1));
-        let text = greeting("op_1", &login, 7, &["table a\nb".to_owned()]);
-        let expected =
-            ["op_1", login.role.as_str(), login.database.as_str(), login.password.as_str(), "7", "table ab"];
+        let text = greeting("op_1", &login, "Clinic A", 7, &["table a\nb".to_owned()]);
+        let expected = ["op_1", login.role.as_str(), "Clinic A", login.password.as_str(), "7", "table ab"];
         assert_eq!(text.lines().collect::<Vec<_>>(), expected);
-        assert!(greeting("op_1", &login, 7, &vec!["ệ".repeat(9_000); 100]).len() <= FRAME_BYTES_MAX);
+        assert!(
+            greeting("op_1", &login, "clinic", 7, &vec!["ệ".repeat(9_000); 100]).len() <= FRAME_BYTES_MAX
+        );
     }
 }

@@ -4,7 +4,6 @@
 //! connection would pass the probe.
 
 use reeve_database::Error;
-use reeve_database::provision::CANARY;
 use reeve_host::hba::probe::{HbaProbe, HbaProbeResult};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use sqlx::{Connection, PgConnection, Row};
@@ -22,12 +21,11 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     let mut proof = Proof::default();
     proof.lines.push(check_login(context).await?);
     proof.lines.push(check_escapes(context).await?);
-    let settings = host.settings();
-    let own = || HbaProbe::at(settings, &context.tenant.id);
+    let own = || host.hba().probe(&context.tenant.id);
     let mut tries = vec![
         ("database postgres", HbaProbe { database: "postgres".to_owned(), ..own() }),
         ("database template1", HbaProbe { database: "template1".to_owned(), ..own() }),
-        ("the canary database", HbaProbe { database: CANARY.to_owned(), ..own() }),
+        ("the canary database", HbaProbe { database: host.server().canary().to_owned(), ..own() }),
         ("a nonexistent database", HbaProbe { database: "t_000000000000".to_owned(), ..own() }),
         ("without TLS", HbaProbe { tls: false, ..own() }),
         ("physical replication", HbaProbe { replication: Some("true"), ..own() }),

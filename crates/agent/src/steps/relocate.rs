@@ -45,10 +45,11 @@ const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
 /// true, ends the busy sessions too.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
-/// Counts the transactions that began before `$2` in the database of tenant `$1`, under any of the tenant's roles. If
-/// `$3` is true, ends their sessions.
+/// Counts the transactions that began before `$2` in a tenant's database, under any of the tenant's roles. `$1` has
+/// the database's name and the tenant's id. If `$3` is true, ends their sessions.
 const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
-    FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
+    FROM pg_stat_activity WHERE datname::text = ($1::text[])[1] AND left(usename, 14) = ($1::text[])[2] \
+        AND xact_start < $2::timestamptz";
 
 /// The schemas on which the agent's account can grant privileges.
 const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
@@ -95,6 +96,7 @@ async fn refuse_writes(context: &Context<'_>) -> StepResult {
     }
     // If the agent's account cannot freeze the database, this call fails before anything has changed.
     let refuse_ddl = freeze::refuse_ddl(hosting.server())?;
+    let database = hosting.server().database(tenant);
     set_read_only(hosting, tenant, true).await?;
     disable::writers(hosting, tenant).await?;
     closing::refuse_emergency_session(hosting.server(), tenant).await?;
@@ -107,13 +109,13 @@ async fn refuse_writes(context: &Context<'_>) -> StepResult {
             Ident::of(tenant).quoted()
         ));
     }
-    hosting.server().execute_ending_blockers(tenant.as_str(), &guards).await?;
+    hosting.server().execute_ending_blockers(&database, &guards).await?;
     // A session that began before the freeze may still be creating a table.
     end_earlier_sessions(hosting, tenant).await?;
 
     // The set of tables is final now, so add the triggers that refuse writes. `BEGIN READ WRITE` can override a
     // read-only default, but not these triggers.
-    hosting.server().execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()]).await?;
+    hosting.server().execute_ending_blockers(&database, &[freeze::refuse_writes()]).await?;
     Ok(Outcome::Done(Proof::of("PostgreSQL refuses the tenant's writes, and serves its reads")))
 }
 
@@ -132,19 +134,20 @@ async fn check_unchanged(context: &Context<'_>) -> StepResult {
     }
     // A read-write login may have been enabled just as the freeze began.
     disable::writers(hosting, tenant).await?;
-    let mut session = hosting.server().control(tenant.as_str()).await?;
+    let database = hosting.server().database(tenant);
+    let mut session = hosting.server().control(&database).await?;
     let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
     if freeze::is_of_0_2(&mut session).await? {
         statements.extend([RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::convert_0_2(hosting.server())?]);
     }
-    hosting.server().execute_ending_blockers(tenant.as_str(), &statements).await?;
+    hosting.server().execute_ending_blockers(&database, &statements).await?;
     if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS).fetch_one(&mut session).await? {
         set_connection_limit(hosting, tenant, 0).await?;
         end_earlier_sessions(hosting, tenant).await?;
     }
     // End the transactions that were already open, because they may still be able to call `nextval`. PostgreSQL
     // checks the privilege only when a statement starts, and in some cases only once per transaction.
-    end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
+    end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[database, tenant.to_string()]).await?;
     let changes = freeze::changes(&mut session).await?;
     if !changes.is_empty() {
         let why = format!("{} while the database was copied", changes.join(", "));
@@ -165,11 +168,12 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
         return external.admission().unfreeze(tenant).await;
     }
     if provision::exists(hosting.server(), tenant).await? {
+        let database = hosting.server().database(tenant);
         let mut statements = vec![RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::remove()];
         if context.tenant.large_objects {
             statements.push(format!("GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"));
         }
-        hosting.server().execute_ending_blockers(tenant.as_str(), &statements).await?;
+        hosting.server().execute_ending_blockers(&database, &statements).await?;
         database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     }
     set_read_only(hosting, tenant, false).await?;

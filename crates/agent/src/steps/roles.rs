@@ -35,11 +35,11 @@ async fn create_and_record(context: &Context<'_>) -> StepResult {
     Ok(outcome)
 }
 
-/// Records the tenant's slug, except on an external server. A failure does not fail the step, because the tenant works
+/// Records the tenant's slug, except on a shared server. A failure does not fail the step, because the tenant works
 /// without the record.
 pub(super) async fn record_slug(context: &Context<'_>) {
     let (hosting, tenant) = (context.hosting, context.tenant);
-    if hosting.own().is_none() || tenant.slug.is_empty() {
+    if hosting.server().is_shared() || tenant.slug.is_empty() {
         return;
     }
     if let Err(error) = slugs::record(hosting.server(), &tenant.id, &tenant.slug).await {
@@ -85,7 +85,8 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     hosting.desired_logins().revoke_all(&tenant.id)?;
     let dropped = tenant_roles::remove(hosting.server(), &tenant.id).await?;
-    if hosting.own().is_some()
+    hosting.refresh_adopted().await?;
+    if !hosting.server().is_shared()
         && let Err(error) = slugs::remove(hosting.server(), &tenant.id).await
     {
         warn!(%error, tenant = %tenant.id, "cannot remove the record of the tenant's slug");

@@ -35,7 +35,9 @@ impl Adoptions {
 
     async fn try_answer(&self, question: AdoptionQuestion) -> Result<AdoptionAnswer, String> {
         let hosting = &self.executor.hosting;
-        let external = hosting.external().ok_or("the group is not external")?;
+        if !hosting.server().is_shared() {
+            return Err("the group is neither external nor taken over".to_owned());
+        }
         let mut answer = AdoptionAnswer::default();
         if question.list_databases {
             let databases = adoption::databases(hosting.server()).await.map_err(|error| error.to_string())?;
@@ -47,7 +49,7 @@ impl Adoptions {
         } else if question.list_old_logins {
             let tenant = TenantId::parse(&question.tenant_id).ok();
             answer.old_logins =
-                external.old_logins(tenant.as_ref()).await.map_err(|error| error.to_string())?;
+                hosting.old_logins(tenant.as_ref()).await.map_err(|error| error.to_string())?;
             if let Some(tenant) = &tenant {
                 let found = Box::pin(adoption::sealing_obstacles(hosting.server(), tenant)).await;
                 answer.sealing_obstacles =

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use reeve_client::grpc::Api;
 use reeve_convert::time;
 use reeve_database::Error;
-use reeve_domain::TenantId;
 use reeve_domain::group::integrity::SERVER;
 use reeve_host::integrity::check;
 use reeve_host::{Host, disk};
@@ -187,13 +186,13 @@ impl Checker {
     }
 }
 
-/// Reads the state of all databases, and returns two maps. The first has an entry for each tenant's database. It also
+/// Reads the state of all databases, and returns two maps. The first has an entry for each tenant, by its id. It also
 /// has the entry [`SERVER`], which covers the shared catalogs and all other databases. The second map gives the name
 /// of each of those other databases.
 async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
     let rows: Vec<(String, i64, Option<i64>, bool)> =
         sqlx::query_as(FAILURES).fetch_all(host.server()).await?;
-    let data_dir = host.settings().data_dir.clone();
+    let (data_dir, handle) = (host.settings().data_dir.clone(), host.server().clone());
     let observing = tokio::task::spawn_blocking(move || {
         let inode = |folder: String| std::fs::metadata(data_dir.join(folder)).map_or(0, |found| found.ino());
         let mut server =
@@ -201,8 +200,11 @@ async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Id
         let (mut databases, mut others) = (BTreeMap::new(), BTreeMap::new());
         for (name, oid, last_failure, is_standby) in rows {
             let identity = (oid, inode(format!("base/{oid}")));
-            if TenantId::parse(&name).is_ok() {
-                databases.insert(name, Observed { identity, last_failure, can_amcheck: !is_standby });
+            if let Some(tenant) = handle.tenant_served_from(&name) {
+                databases.insert(
+                    tenant.to_string(),
+                    Observed { identity, last_failure, can_amcheck: !is_standby },
+                );
             } else {
                 server.last_failure = server.last_failure.max(last_failure);
                 // The row of the shared catalogs has no name.

@@ -273,7 +273,9 @@ impl Results {
             return;
         }
         record.serial = job.serial;
-        record.error = outcome.error.as_ref().map(ToString::to_string);
+        // What a complete check could not cover is shown too, but the check is not repeated sooner.
+        record.error =
+            outcome.error.as_ref().map(ToString::to_string).or(outcome.not_checked.map(str::to_owned));
         if outcome.error.is_some() {
             record.failures = (record.failures.0.saturating_add(1), now);
         } else {
@@ -407,6 +409,18 @@ mod tests {
         }
         assert_eq!((one.at(now).error.as_str(), one.at(now).overdue), ("down", false));
         assert!(one.at(FIRST_CHECK_MS + 2 * DAY_MS + 1).overdue);
+    }
+
+    #[test]
+    fn a_check_without_checksums_is_done_but_says_what_it_left_out() {
+        let mut one = Fixture::new();
+        one.run(
+            Lane::Scheduled,
+            FIRST_CHECK_MS,
+            Outcome { not_checked: Some("no checksums"), ..clean(true) },
+        );
+        assert_eq!(one.at(FIRST_CHECK_MS).error, "no checksums");
+        assert!(one.0.begin(Lane::Scheduled, FIRST_CHECK_MS + DAY_MS - 1).is_none());
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl IsolationChecker {
                 omitted.retain(|name| !self.plan.allowed.databases.contains(name));
             }
             found.extend(schedule.unlisted.check_omitted(server, api, &omitted).await?);
-            if self.hosting.own().is_some()
+            if !server.is_shared()
                 && let Err(error) = crate::unlisted::add_slugs(server, &mut found).await
             {
                 warn!(%error, "cannot read the slugs of orphaned databases");

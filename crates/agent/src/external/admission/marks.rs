@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::online::closing;
-use reeve_database::{Error, Server};
+use reeve_database::{Error, Server, admission};
 use reeve_domain::TenantId;
 
 const ALL: &str = "SELECT left(rolname, 14), description FROM pg_shdescription, pg_get_userbyid(objoid) AS rolname \
@@ -26,7 +26,7 @@ pub(super) enum Mark {
 impl Mark {
     fn text(self) -> &'static str {
         match self {
-            Mark::Open => "reeve: in service",
+            Mark::Open => admission::IN_SERVICE,
             Mark::Frozen => closing::MARK,
         }
     }

@@ -134,7 +134,7 @@ impl Admission {
         !self.adoptions.lock().is_empty()
     }
 
-    pub(super) fn has_unsealed(&self) -> bool {
+    pub(crate) fn has_unsealed(&self) -> bool {
         self.adoptions.lock().values().any(|adoption| *adoption == Adoption::Unsealed)
     }
 

@@ -9,7 +9,7 @@ use reeve_database::identifiers::quoted;
 use reeve_database::online::closing;
 use reeve_database::provision::database_settings;
 use reeve_database::server::adopted;
-use reeve_database::{Error, adoption};
+use reeve_database::{Error, admission, adoption};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::SwapDatabase;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ pub(in crate::steps) async fn swap(context: &Context<'_>, order: &SwapDatabase) 
     {
         external.admission().note_swapped(tenant, oid).await?;
     }
+    // The empty database that stood in for a lost one had no `CONNECT` to pass on.
+    hosting.grant_connect(tenant).await?;
     context.arrival(&order.streams).prepare(SLOT_WAIT, outcome).await
 }
 
@@ -99,7 +101,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
             let (guard, grants) = external.admission().hand_over(tenant, &order.database).await?;
             (Some(guard), grants)
         }
-        None => (None, Vec::new()),
+        None => (None, admission::copy_statements(hosting.server(), tenant, &name, &order.database).await?),
     };
     statements.extend(comment.into_iter().chain(list));
     statements.extend(renames);

@@ -112,11 +112,12 @@ async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
 impl Attempt<'_> {
     /// Recovers a temporary (scratch) server to `point`, and takes the backup from that server.
     async fn run_at(self, services: &Services, point: &v1::PointInTime) -> Result<Manifest, Error> {
-        let (database, progress) = (&self.backup.tenant_id, self.context.progress);
-        let recovered = services.pitr()?.recover(point, database, progress).await?;
+        let (tenant, progress) = (&self.backup.tenant_id, self.context.progress);
+        let recovered = services.pitr()?.recover(point, &self.server.database_of(tenant), progress).await?;
+        let database = &recovered.server.database_of(tenant);
         let mut warnings = recovered.reached.warnings.clone();
         warnings.extend(Box::pin(limits::reopen(&recovered.server, self.context.tenant, database)).await?);
-        if let Err(error) = Box::pin(remove_moves(&recovered.server, database)).await {
+        if let Err(error) = Box::pin(remove_moves(&recovered.server, tenant)).await {
             warnings
                 .push(format!("tables may keep the REPLICA IDENTITY FULL that a move gave them: {error}"));
         }

@@ -37,6 +37,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::kept_certificate::{PrivateRelay, is_kept};
 use super::password;
 use crate::cdc::departure::Departure;
 use crate::steps::Context;
@@ -100,7 +101,7 @@ async fn follow_target(
         // it out. Disable the role instead. This is safe, since no migration runs during a move.
         migrator::disable(server, tenant).await?;
         let password = password::read(context, &order.name)?;
-        let (target, options) = reach(context, registry, tls, &password).await?;
+        let (target, options, _relay) = reach(context, registry, tls, &password).await?;
         switch.compared = order.compares_profile.then(|| options.clone());
         let follow = Follow {
             source: Source::of_tenant(server, tenant, &order.name),
@@ -122,23 +123,20 @@ async fn follow_target(
 }
 
 /// Returns the current target, and the connection options for its first endpoint that accepts the move's login.
+/// If a relay is returned too, the options work only until it is dropped.
 async fn reach(
     context: &Context<'_>,
     registry: &Registry<'_>,
     tls: &TlsFiles,
     password: &str,
-) -> Result<(MoveTarget, PgConnectOptions), Error> {
+) -> Result<(MoveTarget, PgConnectOptions, Option<PrivateRelay>), Error> {
     let until = Instant::now() + REACH_WITHIN;
     loop {
         let target = registry.latest()?.and_then(|answer| answer.target).unwrap_or_default();
         let mut error = Error::retry("CONNECTION", "the registry lists no primary for the target group");
         for endpoint in &target.endpoints {
-            let options = options(&target, endpoint, tls)?.password(password);
-            match login::connect(&options).await {
-                Ok(session) => {
-                    let _ = session.close().await;
-                    return Ok((target, options));
-                }
+            match try_login(&target, endpoint, tls, password).await {
+                Ok((options, relay)) => return Ok((target, options, relay)),
                 // An earlier endpoint has refused the login. Keep that error, because it is more useful than an error
                 // from an unreachable endpoint.
                 Err(_) if error.is_permanent() => {}
@@ -161,22 +159,36 @@ async fn reach(
     }
 }
 
-fn options(target: &MoveTarget, endpoint: &Endpoint, tls: &TlsFiles) -> Result<PgConnectOptions, Error> {
+async fn try_login(
+    target: &MoveTarget,
+    endpoint: &Endpoint,
+    tls: &TlsFiles,
+    password: &str,
+) -> Result<(PgConnectOptions, Option<PrivateRelay>), Error> {
     let port = u16::try_from(endpoint.port).map_err(bad_order)?;
     let options = PgConnectOptions::new_without_pgpass()
         .username(&target.database)
         .database(&target.database)
+        .password(password)
         .application_name("reeve-move");
-    if target.external {
-        return Ok(through_relay(options, Target::of_group(&endpoint.host, port, &target.ca_pem)));
-    }
-    Ok(options
-        .host(&endpoint.host)
-        .port(port)
-        .ssl_mode(PgSslMode::VerifyFull)
-        .ssl_root_cert_from_pem(target.ca_pem.clone().into_bytes())
-        .ssl_client_cert(&tls.agent_cert)
-        .ssl_client_key(&tls.agent_key))
+    let (options, relay) = if target.external {
+        (through_relay(options, Target::of_group(&endpoint.host, port, &target.ca_pem)), None)
+    } else if is_kept(&target.ca_pem, &std::fs::read(&tls.ca)?) {
+        let relay = PrivateRelay::open(&endpoint.host, port, &target.ca_pem, tls).await;
+        let relay = relay.map_err(|error| Error::retry("CONNECTION", error))?;
+        (relay.added_to(options), Some(relay))
+    } else {
+        let options = options
+            .host(&endpoint.host)
+            .port(port)
+            .ssl_mode(PgSslMode::VerifyFull)
+            .ssl_root_cert_from_pem(target.ca_pem.clone().into_bytes())
+            .ssl_client_cert(&tls.agent_cert)
+            .ssl_client_key(&tls.agent_key);
+        (options, None)
+    };
+    let _ = login::connect(&options).await?.close().await;
+    Ok((options, relay))
 }
 
 /// Makes one attempt's `SyncMove` calls to the registry, and keeps the latest result.

@@ -9,6 +9,7 @@
 pub(super) mod admit;
 pub(super) mod finish;
 pub(super) mod follow;
+mod kept_certificate;
 pub(crate) mod password;
 pub(super) mod plan;
 pub(super) mod publish;

@@ -241,8 +241,8 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
     // Only probes detect violations of these rules, so the probe tests cover them.
     let probers = [Rule::Leak, Rule::Unproved];
     seeded.extend(own.into_iter().chain(probers));
-    // The tests of external groups cover these rules.
-    seeded.extend([Rule::ForeignDatabase, Rule::OpenServer, Rule::OldLogin]);
+    // The tests of external groups and of taken-over servers cover these rules.
+    seeded.extend([Rule::ForeignDatabase, Rule::OpenServer, Rule::OldLogin, Rule::Inherited]);
     assert_eq!(seeded, Rule::ALL.into(), "a rule has no test violation");
 }
 

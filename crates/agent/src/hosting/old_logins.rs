@@ -1,20 +1,23 @@
 //! Records when each old login of an unsealed tenant last had a session. PostgreSQL keeps no time of the last login, so
-//! the acting agent samples the sessions once a second. PostgreSQL's count of a database's sessions reveals those that
+//! the primary's agent samples the sessions once a second. PostgreSQL's count of a database's sessions reveals those that
 //! were shorter, but not their logins. The records are in memory only, so a new agent begins a new watch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use reeve_convert::time;
 use reeve_database::Error;
 use reeve_database::adoption::{self, OldLogin, SessionCounts};
+use reeve_database::server::adopted::{self, Adoption};
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::Mode;
 use reeve_proto::v1;
+use tokio::sync::Mutex;
 use tracing::debug;
 
-use super::External;
-use super::monitor::in_time;
+use super::Hosting;
+use crate::external::in_time;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// After a longer gap between two samples, the agent cannot claim to have watched without a break.
@@ -23,9 +26,13 @@ const GAP_MAX_MS: u64 = 30_000;
 const COUNTED_WITHIN_MS: u64 = 5_000;
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// One for the process, like the count of the agent's own sessions. It is locked during a sample, so that an older
+/// sample never replaces a newer one.
+static SIGHTINGS: LazyLock<Mutex<Sightings>> = LazyLock::new(Mutex::default);
+
 /// What the samples have shown.
 #[derive(Default)]
-pub(super) struct Sightings {
+struct Sightings {
     /// By tenant and role.
     logins: BTreeMap<(TenantId, String), Sighting>,
     databases: BTreeMap<TenantId, Database>,
@@ -56,37 +63,72 @@ struct Sample {
     databases: BTreeMap<TenantId, SessionCounts>,
 }
 
-pub(super) async fn run(external: External) {
+impl Hosting {
+    /// The old logins of one unsealed tenant or of all, and when each was last seen. Takes a new sample first.
+    pub(crate) async fn old_logins(&self, tenant: Option<&TenantId>) -> Result<Vec<v1::OldLogin>, Error> {
+        sample(self).await?;
+        Ok(SIGHTINGS.lock().await.list(tenant))
+    }
+}
+
+/// Takes samples as long as the agent runs. Only a shared server needs it.
+pub(crate) async fn run(hosting: Hosting) {
+    let mut enlisted = BTreeSet::new();
     loop {
         tokio::time::sleep(PERIOD).await;
-        if external.mode() == Mode::Primary
-            && external.admission().has_unsealed()
-            && let Err(error) = sample(&external).await
+        if hosting.mode() == Mode::Primary
+            && hosting.is_ready()
+            && let Err(error) = round(&hosting, &mut enlisted).await
         {
             debug!(%error, "the sessions of old logins could not be read");
         }
     }
 }
 
-pub(super) async fn sample(external: &External) -> Result<(), Error> {
-    let mut sightings = external.0.old_logins.lock().await;
-    let sample = in_time(read(external)).await.inspect_err(|_| sightings.sampled = None)?;
+/// `enlisted` has the blocked tenants that an earlier round has dealt with.
+async fn round(hosting: &Hosting, enlisted: &mut BTreeSet<TenantId>) -> Result<(), Error> {
+    if let Some(external) = hosting.external() {
+        return if external.admission().has_unsealed() { sample(hosting).await } else { Ok(()) };
+    }
+    let mut unsealed = in_time(adopted::adoptions(hosting.server())).await?;
+    unsealed.retain(|_, adoption| *adoption == Adoption::Unsealed);
+    if unsealed.is_empty() {
+        return Ok(());
+    }
+    sample(hosting).await?;
+    // A blocked tenant's HBA rules refuse the members of its role `…_former`. A login that an administrator has
+    // admitted since the adoption is not a member yet.
+    enlisted.retain(|tenant| hosting.is_blocked(tenant));
+    for tenant in unsealed.into_keys() {
+        if hosting.is_blocked(&tenant) && hosting.has_rules(&tenant) && !enlisted.contains(&tenant) {
+            in_time(Box::pin(adoption::enlist(hosting.server(), &tenant))).await?;
+            enlisted.insert(tenant);
+        }
+    }
+    Ok(())
+}
+
+async fn sample(hosting: &Hosting) -> Result<(), Error> {
+    let mut sightings = SIGHTINGS.lock().await;
+    let sample = in_time(read(hosting)).await.inspect_err(|_| sightings.sampled = None)?;
     // A login that is refused has no sessions, even if it is still needed.
-    sightings.databases.retain(|tenant, _| !external.admission().is_blocked(tenant));
+    sightings.databases.retain(|tenant, _| !hosting.is_blocked(tenant));
     sightings.note(sample, Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs()));
     Ok(())
 }
 
-async fn read(external: &External) -> Result<Sample, Error> {
+async fn read(hosting: &Hosting) -> Result<Sample, Error> {
     let mut on_reader: BTreeMap<OldLogin, u32> = BTreeMap::new();
-    // The reader's own task notices if it fails, and then stops sending clients there.
-    if let Some(reader) = external.reader().server()
+    // The reader's own task notices if it fails, and then stops sending clients there. A standby that Reeve runs
+    // admits no old login.
+    if let Some(reader) = hosting.external().and_then(|external| external.reader().server())
         && let Ok(Ok(logins)) = tokio::time::timeout(READER_TIMEOUT, adoption::old_sessions(&reader)).await
     {
         on_reader.extend(logins);
     }
-    let databases = adoption::session_counts(external.observer()).await?;
-    let mut logins = adoption::old_sessions(external.observer()).await?;
+    let observer = hosting.server().observer();
+    let databases = adoption::session_counts(&observer).await?;
+    let mut logins = adoption::old_sessions(&observer).await?;
     for (login, sessions) in &mut logins {
         *sessions += on_reader.get(&*login).copied().unwrap_or(0);
     }
@@ -130,7 +172,7 @@ impl Sightings {
         }
     }
 
-    pub(super) fn list(&self, tenant: Option<&TenantId>) -> Vec<v1::OldLogin> {
+    fn list(&self, tenant: Option<&TenantId>) -> Vec<v1::OldLogin> {
         let chosen = self.logins.iter().filter(|((id, _), _)| tenant.is_none_or(|tenant| tenant == id));
         let logins = chosen.map(|((id, role), sighting)| v1::OldLogin {
             tenant_id: id.to_string(),

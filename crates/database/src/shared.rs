@@ -1,9 +1,10 @@
-//! Claims an external server for one group of a cluster, and lists the cluster's tenants there.
+//! Claims a shared server for one group of a cluster, and lists the cluster's tenants there.
 
 use std::collections::BTreeSet;
 
 use reeve_domain::TenantId;
 
+pub use crate::conversion::take_from_external;
 use crate::error::Error;
 use crate::identifiers::literal;
 use crate::server::Server;
@@ -43,7 +44,7 @@ pub(crate) async fn create_control_roles(server: &Server) -> Result<(), Error> {
             format!("CREATE ROLE {mark} NOLOGIN INHERIT{member}"),
             format!(
                 "COMMENT ON ROLE {mark} IS {}",
-                literal(&format!("{}{}", comment_start(sharing), sharing.group))
+                literal(&format!("{}{}", sharing.claim_start(), sharing.group))
             ),
         ];
         let created = server.in_one_transaction("postgres", &statements).await;
@@ -79,7 +80,7 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
     let (mark, owner, canary) = (&sharing.mark, server.owner_role(), server.canary());
     let found: Option<(String, bool)> = sqlx::query_as(MARK).bind(mark).fetch_optional(server).await?;
     if let Some((comment, is_member)) = &found {
-        let Some(group) = comment.strip_prefix(&comment_start(sharing)) else {
+        let Some(group) = comment.strip_prefix(&sharing.claim_start()) else {
             return Err(foreign(&format!("role {mark}")));
         };
         if group != sharing.group {
@@ -103,8 +104,4 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
         true => Ok(found.is_some()),
         false => Err(foreign(&others.join(", "))),
     }
-}
-
-fn comment_start(sharing: &Sharing) -> String {
-    format!("reeve cluster {}, group ", sharing.cluster_id)
 }

@@ -43,6 +43,9 @@ const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relati
 /// Commands with which an operator may lock catalogs. While a superuser runs such a command, the watchdog does not
 /// guess that a tenant holds the lock.
 const OPERATOR_COMMANDS: [&str; 5] = ["LOCK TABLE", "VACUUM", "CLUSTER", "REINDEX", "idle in transaction"];
+/// The same for a role that Reeve did not create. A title does not show whether such a role is a superuser, so the
+/// commands that applications run too are left out.
+const FOREIGN_OPERATOR_COMMANDS: [&str; 3] = ["VACUUM", "CLUSTER", "REINDEX"];
 
 /// Process titles by pid.
 type ProcessTitles = BTreeMap<i32, ProcessTitle>;
@@ -171,8 +174,10 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
 /// result holds the top-ranked sessions whose process title has not changed since the last poll. If logins are still
 /// blocked after those sessions are terminated, a later poll picks the sessions of the next rank.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
-    let is_by_hand =
-        |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());
+    let is_by_hand = |title: &ProcessTitle| match title.is_superusers() {
+        true => OPERATOR_COMMANDS.contains(&title.command.as_str()),
+        false => !title.is_tenants() && FOREIGN_OPERATOR_COMMANDS.contains(&title.command.as_str()),
+    };
     let is_login_blocked = |title: &ProcessTitle| {
         title.is_login_blocked() || is_full && title.is_logging_in() && title.is_waiting
     };
@@ -237,6 +242,7 @@ mod tests {
             vec!["ctl_agent t_0123456789ab [local] startup waiting"],
             vec![KEPT_OUT, "ctl_agent postgres [local] VACUUM waiting"],
             vec![KEPT_OUT, "ctl_agent postgres [local] idle in transaction"],
+            vec![KEPT_OUT, "postgres old shop [local] VACUUM"],
         ] {
             let mut all: Vec<String> = ours.iter().map(|words| (*words).to_owned()).collect();
             all.push(suspect.clone());

@@ -11,6 +11,7 @@ use reeve_database::{Error, sql};
 use reeve_domain::TenantId;
 use reeve_proto::v1::{DatabaseError, MemberErrors};
 
+use crate::audit_log::databases::Databases;
 use crate::audit_log::line::Line;
 use crate::audit_log::{is_reeves_role, tenant_of};
 use crate::handle::Host;
@@ -25,15 +26,16 @@ const SEARCH_FOR: Duration = Duration::from_millis(1_500);
 /// The tenant's latest errors, newest first.
 pub async fn find(host: &Host, tenant: TenantId) -> Result<MemberErrors, Error> {
     let files = host.installation().json_logs()?;
-    let search = tokio::task::spawn_blocking(move || search(&files, &tenant));
+    let databases = host.auditing().databases.clone();
+    let search = tokio::task::spawn_blocking(move || search(&files, &tenant, &databases));
     Ok(search.await.map_err(io::Error::other)??)
 }
 
 /// Collects the tenant's latest errors. `files` must be sorted newest first.
-fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
+fn search(files: &[PathBuf], tenant: &TenantId, databases: &Databases) -> io::Result<MemberErrors> {
     let (began, mut found) = (Instant::now(), MemberErrors::default());
     for path in files {
-        let (first_ms, errors) = match read(path, tenant) {
+        let (first_ms, errors) = match read(path, tenant, databases) {
             // The agent has just deleted the file to enforce the log retention limits.
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             result => result?,
@@ -56,7 +58,11 @@ fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
 }
 
 /// Returns the time of the file's first line, and the tenant's last errors in the file, oldest first.
-fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<DatabaseError>)> {
+fn read(
+    path: &Path,
+    tenant: &TenantId,
+    databases: &Databases,
+) -> io::Result<(Option<i64>, Vec<DatabaseError>)> {
     let (mut file, mut bytes) = (BufReader::new(File::open(path)?), Vec::new());
     let (mut first_ms, mut errors) = (None, Vec::new());
     let marks =
@@ -70,7 +76,7 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
         if let Some(line) = is_wanted.then(parse).flatten() {
             first_ms.get_or_insert(line.time_ms);
             // The condition below skips clients that are still logging in, because they may claim any name.
-            let owner = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
+            let owner = tenant_of(&line.user).or_else(|| databases.tenant(&line.dbname));
             if is_failure(&line)
                 && !line.is_logging_in()
                 && is_reeves_role(&line.user)

@@ -17,6 +17,7 @@ use std::time::Duration;
 use reeve_client::grpc::Api;
 use reeve_database::Error;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::handle::Host;
@@ -25,6 +26,8 @@ use crate::mode::Mode;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
+/// How often a standby reads the names of the adopted databases, which reach it through the WAL.
+const REFRESH_EVERY: Duration = Duration::from_secs(2);
 
 /// A handle to the tasks that fetch and enforce the admission list. Cheap to clone.
 #[derive(Clone)]
@@ -164,13 +167,20 @@ async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
 /// The periodic sweep is needed for two reasons. A client may finish logging in long after PostgreSQL checked the old
 /// HBA rules. Also, a changed password reaches a standby through the WAL, independently of the list.
 async fn sweep(host: Host, mut applied: watch::Receiver<Option<Applied>>) {
-    let mut sweeper = SessionSweeper::default();
+    let (mut sweeper, mut refreshed) = (SessionSweeper::default(), None::<Instant>);
     loop {
         if let Ok(Err(_)) = tokio::time::timeout(SWEEP_EVERY, applied.changed()).await {
             return;
         }
         if let Err(error) = host.hba().retry_writes() {
             warn!(%error, "pg_hba.conf could not be written; the agent keeps trying");
+        }
+        let is_due = refreshed.is_none_or(|at| at.elapsed() >= REFRESH_EVERY);
+        if is_due && host.mode() == Mode::Standby && host.postmaster().is_ready() {
+            refreshed = Some(Instant::now());
+            if let Err(error) = host.refresh_adopted().await {
+                debug!(%error, "the names of the adopted databases could not be read");
+            }
         }
         if let Err(error) = sweeper.sweep(&host).await {
             debug!(%error, "tenants' sessions could not be checked");

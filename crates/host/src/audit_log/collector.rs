@@ -153,7 +153,8 @@ impl Collector {
         spool_bytes_max: u64,
         auditing: &Auditing,
     ) -> Collector {
-        let state = Saved::open(folder, logs);
+        let mut state = Saved::open(folder, logs);
+        state.interpreter.databases = auditing.databases.clone();
         for (kind, problem) in state.problems.clone() {
             auditing.shared.lock().problems.entry(kind).or_insert(problem);
         }
@@ -179,7 +180,11 @@ impl Collector {
         self.round_in(
             &|| installation.own_log_folder(),
             &current.unwrap_or_default(),
-            &|database| names::read_catalog(server, database),
+            // A session in a foreign database could make its owner's DROP DATABASE or CREATE DATABASE wait.
+            &|database| match database != "postgres" && auditing.databases.is_foreign(database) {
+                true => Vec::new(),
+                false => names::read_catalog(server, database),
+            },
             auditing,
         )
     }
@@ -316,7 +321,7 @@ fn note_incidents<'a>(lines: impl Iterator<Item = &'a Line>, auditing: &Auditing
         if let Some(crash) = line.crash() {
             auditing.crashes.lock().add_crash(Stamp(line.time_ms.unsigned_abs()), crash);
             has_crashed = true;
-        } else if line.is_failed_index_change() {
+        } else if line.is_failed_index_change() && !auditing.databases.is_foreign(&line.dbname) {
             auditing.failed_index_changes.lock().insert(line.dbname.clone());
         }
     }

@@ -17,8 +17,8 @@ const LOGIN_ERRORS: [&str; 3] = ["53300", "28000", "28P01"];
 const STATEMENTS_MAX: usize = 4;
 const STATEMENT_CHARS_MAX: usize = 500;
 
-/// If the line is an error of a tenant's application or of a personal login, returns the tenant. Call this before the
-/// interpreter reads the line, because the interpreter forgets a session at a fatal error.
+/// If the line is an error of a tenant's application, personal login or old login, returns the tenant. Call this
+/// before the interpreter reads the line, because the interpreter forgets a session at a fatal error.
 pub(super) fn tenant_of_error(line: &Line, interpreter: &Interpreter) -> Option<TenantId> {
     if !line.is_error() || line.state_code.is_empty() {
         return None;
@@ -34,7 +34,8 @@ pub(super) fn tenant_of_error(line: &Line, interpreter: &Interpreter) -> Option<
         None => true,
     };
     let is_tenants = is_application(&line.user) || Ident::parse_login(&line.user).is_some();
-    tenant_of(&line.user).filter(|_| is_counted && is_tenants)
+    let tenant = tenant_of(&line.user).filter(|_| is_tenants);
+    tenant.or_else(|| interpreter.databases.tenant_of_old_login(line)).filter(|_| is_counted)
 }
 
 /// Adds one round's errors to the counts.
@@ -55,7 +56,7 @@ pub(super) fn count(errors: &[(TenantId, Line)], redactor: &mut Redactor<'_>, au
             context: &line.context,
             query_id: line.query_id,
             is_raised: line.is_relayed() && !line.is_missing_field(),
-            is_personal: !is_application(&line.user),
+            is_personal: Ident::parse_login(&line.user).is_some(),
         };
         let statements = if latest.contains(&index) { statements(line, redactor) } else { Vec::new() };
         let at = Stamp(line.time_ms.unsigned_abs());

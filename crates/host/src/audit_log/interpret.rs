@@ -15,6 +15,7 @@ use reeve_domain::TenantId;
 use reeve_domain::audit::store::reports::EMERGENCY_ACCESS;
 use serde::{Deserialize, Serialize};
 
+use super::databases::{Databases, concerns_tenants};
 use super::failures::Query;
 use super::line::{Event, Line, PgauditEntry};
 use super::names::Redactor;
@@ -57,6 +58,8 @@ pub(super) struct Interpreter {
     /// The databases in which a rehearsal's files have begun. Those files can copy a row's value into any name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     rehearsals: BTreeSet<String>,
+    #[serde(skip)]
+    pub databases: Databases,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -136,6 +139,23 @@ impl Interpreter {
     }
 
     pub(super) fn read(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Interpreted) {
+        if !self.databases.is_foreign_session(line) {
+            return self.read_line(line, redactor, found);
+        }
+        // A foreign session is followed too, because it can change roles and tenants' databases.
+        let mut all = Interpreted::default();
+        self.read_line(line, redactor, &mut all);
+        found.changed.extend(all.changed);
+        for record in all.records {
+            if record.kind == "gap" {
+                found.push_counted(record);
+            } else if concerns_tenants(&record) {
+                found.records.push(record);
+            }
+        }
+    }
+
+    fn read_line(&mut self, line: &Line, redactor: &mut Redactor<'_>, found: &mut Interpreted) {
         self.last_ms = line.time_ms;
         let event = match &line.lost {
             Some(why) => {
@@ -177,7 +197,7 @@ impl Interpreter {
         let start = found.records.len();
         match is_authenticated {
             true => self.read_sessions(line, event, &mut session, redactor, found),
-            false if matches!(event, Event::Refused) => refuse_unauthenticated(line, found),
+            false if matches!(event, Event::Refused) => refuse_unauthenticated(line, &self.databases, found),
             false => {}
         }
         if self.is_rehearsal(line, &session) {
@@ -234,7 +254,11 @@ impl Interpreter {
                 self.log_in(line, application_name, session, found);
                 // Records show an object's name only if the name was found in the database's catalog. Read the
                 // catalog now, before the person who logged in can drop any objects.
-                if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
+                if !session.is_own
+                    && is_fully_logged(&line.user)
+                    && !self.is_routine(line)
+                    && !self.databases.is_foreign_session(line)
+                {
                     redactor.refresh(&line.dbname, true);
                 }
             }
@@ -262,7 +286,7 @@ impl Interpreter {
                 }
                 if !is_probe {
                     let start = found.records.len();
-                    record_all(&self.base(line, session), session, text, &statements, found);
+                    record_all(&self.base(line, session), session, text, &statements, &self.databases, found);
                     session.query = Query::new(line, &statements, &found.records[start..]);
                     found.query_starts.insert(line.session_id.clone(), start);
                 }
@@ -273,13 +297,13 @@ impl Interpreter {
                 };
                 let statements = redactor.trusted_statements(text);
                 self.note_script(text, &statements, session);
-                record_all(&self.base(line, session), session, text, &statements, found);
+                record_all(&self.base(line, session), session, text, &statements, &self.databases, found);
             }
             Event::Pgaudit(entry) if entry.is_access && !session.is_own => {
                 found.push_counted(access(self.base(line, session), &entry, redactor));
             }
             Event::Pgaudit(entry) if !entry.is_access => {
-                record_nested(self.base(line, session), &entry, session, redactor, found)
+                record_nested(self.base(line, session), &entry, session, redactor, &self.databases, found)
             }
             Event::Cascade(objects) => {
                 let base = self.base(line, session);
@@ -353,7 +377,7 @@ impl Interpreter {
         if line.user == marks::SUPERUSER && !session.is_own && !session.os_user.is_empty() {
             session.emergency_user = emergency_psql::user_in(application_name).map(|user| printable(&user));
         }
-        if !session.is_own && !is_routine(&line.user) {
+        if !session.is_own && !self.is_routine(line) {
             found.records.push(Record {
                 kind: "login".to_owned(),
                 action: "LOGIN".to_owned(),
@@ -397,12 +421,20 @@ impl Interpreter {
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
         let statement =
             Statement { command: Command::of(&words, false), is_ambiguous: true, ..Statement::default() };
-        record_all(&self.base(line, session), session, "", &[statement], found);
+        record_all(&self.base(line, session), session, "", &[statement], &self.databases, found);
+    }
+
+    /// Whether the session's logins are too frequent to record. An adopted database's old logins are its application's,
+    /// except for the usual superuser.
+    fn is_routine(&self, line: &Line) -> bool {
+        is_application(&line.user)
+            || [REPLICATOR, STANDBY].contains(&line.user.as_str())
+            || (line.user != "postgres" && self.databases.tenant_of_old_login(line).is_some())
     }
 
     /// The fields that all records of an authenticated session have in common.
     fn base(&self, line: &Line, session: &Session) -> Record {
-        let tenant = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
+        let tenant = tenant_of(&line.user).or_else(|| self.databases.tenant(&line.dbname));
         let login = Ident::parse_login(&line.user).and_then(|_| line.user.get(17..));
         let person = match self.owners.get(&line.user).or_else(|| self.owners.get(&session.operation)) {
             Some((owner, _)) => owner.clone(),
@@ -431,16 +463,17 @@ impl Interpreter {
 
 /// Records a failed authentication. Unfamiliar user and database names are hidden, because the client may have typed a
 /// password in their place.
-fn refuse_unauthenticated(line: &Line, found: &mut Interpreted) {
+fn refuse_unauthenticated(line: &Line, databases: &Databases, found: &mut Interpreted) {
     if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
         return;
     }
-    let shown = |name: &str| match tenant_of(name).is_some() || name.starts_with("ctl_") || name == "postgres"
-    {
-        true => printable(name),
-        false => "?".to_owned(),
-    };
-    let tenant = tenant_of(&line.dbname).or_else(|| tenant_of(&line.user));
+    let shown =
+        |name: &str| match databases.tenant(name).is_some() || name.starts_with("ctl_") || name == "postgres"
+        {
+            true => printable(name),
+            false => "?".to_owned(),
+        };
+    let tenant = databases.tenant(&line.dbname).or_else(|| tenant_of(&line.user));
     let detail = match line.state_code.as_str() {
         "28P01" => "the password is wrong or has expired",
         _ => "the HBA rules do not admit it",
@@ -500,6 +533,7 @@ fn record_nested(
     entry: &PgauditEntry,
     session: &mut Session,
     redactor: &mut Redactor<'_>,
+    databases: &Databases,
     found: &mut Interpreted,
 ) {
     let (text, this) = (entry.text.as_str(), hash((&entry.statement_id, &entry.text)));
@@ -520,7 +554,7 @@ fn record_nested(
     }
     statements.retain(|one| one.command.kind != Kind::Statement && !session.logged.contains(&identity(one)));
     let base = Record { object: printable(&entry.object), source: "pgaudit".to_owned(), ..base };
-    record_all(&base, session, text, &statements, found);
+    record_all(&base, session, text, &statements, databases, found);
 }
 
 fn record_all(
@@ -528,6 +562,7 @@ fn record_all(
     session: &Session,
     text: &str,
     statements: &[Statement],
+    databases: &Databases,
     found: &mut Interpreted,
 ) {
     if statements.len() >= sql::STATEMENTS_MAX {
@@ -557,7 +592,11 @@ fn record_all(
         // records to another tenant's audit log.
         let mut tenants: BTreeSet<TenantId> = TenantId::parse(&base.tenant_id).into_iter().collect();
         if !is_tenants && *kind != Kind::Statement {
-            let named = statement.words.iter().filter_map(|word| tenant_of(word));
+            // An adopted database's name is an ordinary word, which a table or a role may have too.
+            let is_about_database = statement.words.iter().any(|word| word == "database");
+            let tenant =
+                |word: &String| if is_about_database { databases.tenant(word) } else { tenant_of(word) };
+            let named = statement.words.iter().filter_map(tenant);
             tenants.extend(named.chain(scripts_tenant.clone()).take(TENANTS_MAX));
         }
         let at_ms = base.time.as_ref().and_then(time::micros).unwrap_or_default() / 1_000;
@@ -637,11 +676,6 @@ fn changed_setting(statement: &Statement, text: &str) -> Option<&'static str> {
 
 pub(super) fn is_application(role: &str) -> bool {
     tenant_of(role).is_some() && matches!(role.get(14..), Some("_a" | "_b"))
-}
-
-/// Whether the role's logins are too frequent to record.
-fn is_routine(role: &str) -> bool {
-    is_application(role) || [REPLICATOR, STANDBY].contains(&role)
 }
 
 /// Whether all of the role's statements are recorded, and not only its DDL.

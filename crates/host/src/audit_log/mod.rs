@@ -9,6 +9,7 @@
 //! of a person who uses the same role. The collector also passes the errors of tenants' sessions to `error_counts`.
 
 pub mod collector;
+pub(crate) mod databases;
 mod error_counts;
 mod failures;
 mod follow;
@@ -42,6 +43,8 @@ use reeve_domain::{Stamp, TenantId};
 use reeve_proto::v1::{AuditLogProblem, DatabaseAuditRecord as Record};
 use tokio::time::Instant;
 use tracing::warn;
+
+use self::databases::Databases;
 
 /// How long a problem is reported after it was last found.
 const REPORT_FOR_MS: i64 = 3_600_000;
@@ -108,6 +111,7 @@ pub struct Auditing {
     /// Whether the running server has loaded pgaudit.
     pub(crate) has_pgaudit: AtomicBool,
     pub(crate) names: Names,
+    pub(crate) databases: Databases,
     pub(crate) shared: Mutex<Shared>,
     /// The counts of tenants' errors. The collector adds to them.
     pub errors: Mutex<ErrorLog>,

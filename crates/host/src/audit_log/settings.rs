@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use reeve_database::redact::Names;
+use reeve_database::Server;
 use reeve_database::schema::audited_tables::AUDIT_ROLE;
 
+use super::databases::Databases;
 use super::{Auditing, Problem};
 use crate::installation::settings::AuditSettings;
 use crate::installation::{has_library, quote_setting};
@@ -64,9 +65,10 @@ pub(crate) fn watched(name: &str) -> Option<&'static str> {
 }
 
 impl Auditing {
-    pub(crate) fn new(settings: &AuditSettings, bin_dir: &Path, names: Names) -> Auditing {
+    pub(crate) fn new(settings: &AuditSettings, bin_dir: &Path, server: &Server) -> Auditing {
         Auditing {
-            names,
+            names: server.names().clone(),
+            databases: Databases::of(server),
             wants_pgaudit: AtomicBool::new(settings.pgaudit && has_library(bin_dir, PGAUDIT)),
             ..Auditing::default()
         }

@@ -5,14 +5,17 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use reeve_database::marks;
 use reeve_database::schema::rehearsal::BEGIN_REHEARSAL;
+use reeve_database::server::capabilities::Capabilities;
+use reeve_database::server::connector::{Connector, Programs, Transport};
+use reeve_database::{Server, marks};
 use reeve_domain::Stamp;
 use reeve_pki::{Credentials, Issuer, KeyRequest, Kind, SpiffeId, Usage, ca};
 use reeve_proto::audit_segment::{self, Error, Head};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::databases::Databases;
 use super::follow::LINE_BYTES_MAX;
 use super::{Auditing, Collector, Record, now_ms, settings, sync, unread_files};
 use crate::audit_log;
@@ -565,4 +568,39 @@ fn errors_are_counted_once_without_values_and_without_the_agents_own() {
     let statements = counts[2].statements.join("; ");
     assert!(statements.starts_with("UPDATE note SET a = ?; DELETE FROM note"), "{statements}");
     assert!(!statements.contains("Vu"), "{statements}");
+}
+
+#[test]
+fn on_a_taken_over_server_only_what_concerns_a_tenant_is_recorded() {
+    let connector = Connector {
+        transport: Transport::Socket(PathBuf::new()),
+        port: 5432,
+        account: marks::SUPERUSER.to_owned(),
+        major: 18,
+        programs: Programs { bin_dir: PathBuf::new(), run_as: None },
+    };
+    let server = Server::new(connector, Capabilities::of_superuser(18)).shared_locally("c", "g");
+    server.note_adopted(&reeve_domain::TenantId::parse(TENANT).unwrap(), Some("shop"));
+    let mut member = Member::new();
+    member.auditing.databases = Databases::of(&server);
+    member.collector =
+        Collector::open_in("a", &member.path("audit"), &member.path("log"), u64::MAX, &member.auditing);
+    type Expected = &'static [(&'static str, &'static str)];
+    let cases: [(&str, &str, &str, Expected); 6] = [
+        ("old", "shop", "CREATE TABLE a ()", &[("CREATE TABLE", TENANT)]),
+        ("postgres", "shop", "DROP TABLE a", &[("LOGIN", TENANT), ("DROP TABLE", TENANT)]),
+        ("old", "wiki", "CREATE TABLE shop ()", &[]),
+        ("postgres", "postgres", "DROP DATABASE wiki", &[]),
+        ("postgres", "postgres", "ALTER DATABASE shop CONNECTION LIMIT 1", &[("ALTER DATABASE", TENANT)]),
+        ("postgres", "wiki", "ALTER ROLE a SUPERUSER", &[("ALTER ROLE", "")]),
+    ];
+    for (role, database, sql, expected) in cases {
+        let mut session = session(role, database);
+        member.write(&mut session, "postinit.c:PerformAuthentication", "connection authorized", json!({}));
+        member.run(&mut session, sql);
+        member.collect();
+        let records = member.receive();
+        let found: Vec<_> = records.iter().map(|one| (one.action.as_str(), one.tenant_id.as_str())).collect();
+        assert_eq!(found, expected, "{role} in {database}: {sql}");
+    }
 }

@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use super::TenantLocks;
+use crate::audit_log::databases::Databases;
 use crate::audit_log::interpret::printable;
-use crate::audit_log::{Auditing, Problem, Scope, tenant_of};
+use crate::audit_log::{Auditing, Problem, Scope};
 use crate::handle::Host;
 use crate::round_robin::RoundRobin;
 
@@ -77,7 +78,7 @@ impl Comparison {
     pub(super) async fn compare(&mut self, host: &Host, locks: &dyn TenantLocks) -> Result<(), Error> {
         self.until = None;
         let mut session = host.server().acquire("postgres").await?;
-        self.compare_shared(locks, &mut session).await?;
+        self.compare_shared(&host.auditing().databases, locks, &mut session).await?;
         let tenants: BTreeSet<TenantId> = host.hba().allowlists().keys().cloned().collect();
         self.inside.retain(|tenant, _| tenants.contains(tenant));
         let busy = locks.touched_since(Instant::now());
@@ -104,6 +105,7 @@ impl Comparison {
 
     async fn compare_shared(
         &mut self,
+        databases: &Databases,
         locks: &dyn TenantLocks,
         session: &mut PgConnection,
     ) -> Result<(), Error> {
@@ -116,8 +118,10 @@ impl Comparison {
             let changed: BTreeMap<&String, &Vec<String>> =
                 changed.map(|entry| (&entry.0, &entry.1)).collect();
             for (object, names) in changed {
-                let tenants: Vec<TenantId> = names.iter().filter_map(|name| tenant_of(name)).collect();
-                if tenants.iter().any(|tenant| touched.contains(tenant)) {
+                let tenants: Vec<TenantId> = names.iter().filter_map(|name| databases.tenant(name)).collect();
+                // The name `all` stands for the settings of every role.
+                let is_foreign = names.iter().all(|name| name != "all" && databases.is_foreign(name));
+                if is_foreign || tenants.iter().any(|tenant| touched.contains(tenant)) {
                     continue;
                 }
                 let named = names.iter().cloned().map(Scope::Named);
@@ -140,7 +144,9 @@ impl Comparison {
         locks: &dyn TenantLocks,
         tenant: &TenantId,
     ) -> Result<(), Error> {
-        let mut session = host.server().control(tenant.as_str()).await?;
+        let database = host.server().database(tenant);
+        let mut session = host.server().control(&database).await?;
+        let database = printable(&database);
         let (taken, since_ms) = (Instant::now(), oldest_work(&mut session, false).await?);
         let state: (i64, String) = sqlx::query_as(INSIDE).fetch_one(&mut session).await?;
         if self.inside.get(tenant).is_none_or(|before| before.state != state) {
@@ -155,9 +161,9 @@ impl Comparison {
             && !locks.touched_since(before.taken).contains(tenant)
         {
             self.differences.push(Difference {
-                object: format!("the schema or the privileges in database {tenant}"),
+                object: format!("the schema or the privileges in database {database}"),
                 tenant: Some(tenant.clone()),
-                explained_by: vec![Scope::Inside(tenant.to_string())],
+                explained_by: vec![Scope::Inside(database)],
                 since_ms: before.since_ms,
             });
         }

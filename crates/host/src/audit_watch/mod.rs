@@ -32,16 +32,21 @@ const IN_FILES: &str = "SELECT DISTINCT ON (lower(name)) lower(name), coalesce(s
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
 /// Lists the logging settings that are set on roles and databases, except those that Reeve itself sets. Reeve may set
 /// `$1` and `$2` on any role. It also sets an empty `pgaudit.role` on the temporary role that loads a tenant's data.
+/// Foreign databases and roles keep their settings.
 const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
         coalesce('role ' || r.rolname, 'database ' || d.datname, 'every role') \
     FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, \
         unnest(s.setconfig) v \
     WHERE v ~* '^(log|lc_messages|pgaudit|update_process_title)' AND NOT (s.setdatabase = 0 AND s.setrole <> 0 AND v IN ($1, $2)) \
-        AND NOT (v = 'pgaudit.role=' AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$', false))";
-/// Lists the roles for which every statement must be logged, and whether each role has the necessary settings.
+        AND NOT (v = 'pgaudit.role=' AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$', false)) \
+        AND CASE WHEN s.setdatabase <> 0 THEN s.setdatabase IN {our_databases} \
+            ELSE s.setrole = 0 OR r.rolname = {account} OR s.setrole IN {our_roles} END";
+/// Lists the roles for which every statement must be logged, and whether each role has the necessary settings. A
+/// foreign superuser is left alone: an application may use it, and the log would then fill with its data.
 const ROLES: &str = "SELECT r.rolname::text, coalesce($1 = ANY (s.setconfig) AND (r.rolname !~ '^t_' OR $2 = ANY (s.setconfig)), false) \
     FROM pg_authid r LEFT JOIN pg_db_role_setting s ON s.setrole = r.oid AND s.setdatabase = 0 \
-    WHERE r.rolcanlogin AND (r.rolsuper AND r.rolname !~ '^t_' OR r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$')";
+    WHERE r.rolcanlogin AND (r.rolsuper AND r.rolname !~ '^t_' OR r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$') \
+        AND (r.rolname = {account} OR r.oid IN {our_roles})";
 const HAS_AUDITED_TABLES: &str = "SELECT EXISTS (SELECT FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = to_regrole($1))";
 
 /// Work that waits for a tenant's lock.
@@ -131,7 +136,7 @@ impl Watcher {
         {
             wrong.insert("a channel audits tables on this server, which runs without pgaudit".to_owned());
         }
-        let roles = sqlx::query_as(ROLES).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
+        let roles = sqlx::query_as(host.server().fill(ROLES)).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
         let roles: Vec<(String, bool)> = roles.fetch_all(host.server()).await?;
         let (logged, unlogged): (Vec<_>, Vec<_>) = roles.into_iter().partition(|(_, is_logged)| *is_logged);
         let reset = unlogged.iter().filter(|(role, _)| self.logged_roles.contains(role));
@@ -171,7 +176,8 @@ async fn wrong_settings(host: &Host) -> Result<BTreeSet<String>, Error> {
     if wants_pgaudit && !settings::has_pgaudit(value(PRELOADED)) {
         wrong.insert("the configuration files do not load pgaudit".to_owned());
     }
-    let in_catalog = sqlx::query_as(IN_CATALOG).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
+    let in_catalog =
+        sqlx::query_as(host.server().fill(IN_CATALOG)).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
     let in_catalog: Vec<(String, String)> = in_catalog.fetch_all(host.server()).await?;
     for (name, owner) in in_catalog {
         let name = settings::watched(&name);

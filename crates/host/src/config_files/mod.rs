@@ -1,20 +1,23 @@
 //! Generates `postgresql.conf` and `pg_ident.conf`, and installs the TLS files.
 
 pub(crate) mod archive_command;
+pub(crate) mod conf;
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use reeve_database::roles::DUMP_ROLE;
 use reeve_database::{Error, Server};
-use tracing::info;
+use tracing::{info, warn};
 
 use self::archive_command::archive_settings;
+use self::conf::{Conf, STATISTICS};
 use crate::audit_log::{self, Auditing};
 use crate::disk;
 use crate::hba::rules::{HbaRules, IN_FORCE_MAX, POLL_INTERVAL};
+use crate::installation::work_folder::SERVER_KEY;
 use crate::installation::{Installation, has_library, listen, quote_setting, read_pem};
 use crate::members::{MemberSettings, Members};
 use crate::postmaster::Postmaster;
@@ -22,7 +25,9 @@ use crate::tuning::Tuning;
 use crate::tuning::logical::STREAMS_FILE;
 
 const SUPERUSER: &str = "ctl_agent";
-const STATISTICS: &str = "pg_stat_statements";
+const SERVER_CERT: &str = "reeve_server.crt";
+/// How often the agent looks for a renewal of a taken-over server's own certificate.
+const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Expected values of settings, in the form that `pg_settings` shows. `conf` writes some of these settings, and leaves
 /// the others at their defaults.
@@ -77,6 +82,8 @@ impl ConfigFiles {
     /// Writes the configuration files and the TLS files, so that PostgreSQL can read them.
     pub(crate) fn configure(&self) -> Result<(), Error> {
         let (settings, owner) = (&self.installation.settings, &self.installation.owner);
+        self.installation.read_layer()?;
+        self.installation.drop_former_auto_conf()?;
         self.install_tls()?;
         self.write_conf()?;
         owner.file(&settings.data_dir.join("pg_ident.conf"), self.idents()?.as_bytes())?;
@@ -92,23 +99,34 @@ impl ConfigFiles {
 
     fn install_tls(&self) -> Result<(), Error> {
         let settings = &self.installation.settings;
-        let install = |from: &Path, to: &str| -> Result<(), Error> {
-            Ok(self.installation.owner.file(&settings.data_dir.join(to), &read_pem(from)?)?)
+        let install = |to: &str, pem: &[u8]| -> Result<(), Error> {
+            Ok(self.installation.owner.file(&settings.data_dir.join(to), pem)?)
         };
-        install(&settings.tls.cert, "reeve_server.crt")?;
-        install(&settings.tls.ca, "reeve_root.crt")?;
+        let mut roots = read_pem(&settings.tls.ca)?;
+        if let Some(layer) = self.installation.layer().filter(|layer| !layer.client_ca.is_empty()) {
+            roots.push(b'\n');
+            roots.extend_from_slice(&layer.client_ca);
+        }
+        install("reeve_root.crt", &roots)?;
+        if let Some(kept) = self.members.kept_certificate() {
+            let pair = self.installation.choose_certificate(kept)?;
+            install(SERVER_CERT, pair.chain.as_bytes())?;
+            return install(SERVER_KEY, pair.key.as_bytes());
+        }
+        install(SERVER_CERT, &read_pem(&settings.tls.cert)?)?;
         match self.members.has_standbys() {
             true => self.members.install_member_tls(),
-            false => install(&settings.tls.key, "reeve_server.key"),
+            false => install(SERVER_KEY, &read_pem(&settings.tls.key)?),
         }
     }
 
     /// The text of pg_ident.conf. It lists the OS users that may connect over the socket as the superuser or as the
-    /// dump role, and the agents that may replicate.
+    /// dump role, and the agents that may replicate. A taken-over server's former maps follow.
     pub(crate) fn idents(&self) -> Result<String, Error> {
         let line = |user: &String| format!("ctl {user} {SUPERUSER}\nctl {user} {DUMP_ROLE}\n");
         let users: String = self.installation.owner.peers()?.iter().map(line).collect();
-        Ok(users + &self.members.replication_ident_lines())
+        let former = self.installation.layer().map(|layer| layer.ident.clone()).unwrap_or_default();
+        Ok(users + &self.members.replication_ident_lines() + &former)
     }
 
     /// The settings that tenant isolation depends on, as a running server shows them.
@@ -126,63 +144,36 @@ impl ConfigFiles {
         if self.members.has_standbys() {
             wanted.push(("restart_after_crash", "off".to_owned()));
         }
-        wanted.extend(SHOWN.map(|(name, value)| (name, value.to_owned())));
+        // Of these, a taken-over server inherits only the libraries that sessions preload.
+        let value =
+            |name: &str, usual: &str| self.installation.inherited(name).unwrap_or_else(|| usual.to_owned());
+        wanted.extend(SHOWN.map(|(name, usual)| (name, value(name, usual))));
         wanted
     }
 
-    /// The text of postgresql.conf. Where a setting appears twice, PostgreSQL takes the later line.
+    /// The text of postgresql.conf.
     fn conf(&self) -> String {
-        let mut conf = self.base_conf() + &self.members.replication_conf() + &self.members.kept_wal_conf();
+        let (settings, layer) = (&self.installation.settings, self.installation.layer());
+        let mut managed = self.members.replication_conf() + &self.members.kept_wal_conf();
         for (name, value) in archive_settings(&self.installation) {
-            conf += &format!("{name} = {}\n", quote_setting(&value));
+            managed += &format!("{name} = {}\n", quote_setting(&value));
         }
-        conf += &audit_log::settings::conf();
-        let mut values = self.tuning.tuned_values();
+        managed += &audit_log::settings::conf();
+        let mut tuned = self.tuning.tuned_values();
         let usual = has_library(&self.installation.bin_dir, STATISTICS).then(|| STATISTICS.to_owned());
-        let libraries = values.remove("shared_preload_libraries").or(usual);
-        let libraries = self.auditing.libraries(&libraries.unwrap_or_default());
-        conf += &format!("shared_preload_libraries = {}\n", quote_setting(&libraries));
-        conf += "# Sized from memory, or set with `reeve group config set`.\n";
-        for (name, value) in values {
-            conf += &format!("{name} = {}\n", quote_setting(&value));
-        }
-        conf
-    }
-
-    fn base_conf(&self) -> String {
-        let settings = &self.installation.settings;
-        let path = |value: &Path| quote_setting(&value.display().to_string());
-        format!(
-            "# Generated by reeve-agent. Changes are overwritten.\n\
-             listen_addresses = {listen}\n\
-             port = {port}\n\
-             unix_socket_directories = {sockets}\n\
-             max_connections = {connections}\n\
-             superuser_reserved_connections = 10\n\
-             pg_stat_statements.track_utility = off\n\
-             fsync = on\n\
-             recovery_init_sync_method = syncfs\n\
-             wal_level = replica\n\
-             ssl = on\n\
-             ssl_min_protocol_version = 'TLSv1.2'\n\
-             ssl_cert_file = 'reeve_server.crt'\n\
-             ssl_key_file = 'reeve_server.key'\n\
-             ssl_ca_file = 'reeve_root.crt'\n\
-             password_encryption = 'scram-sha-256'\n\
-             authentication_timeout = '10s'\n\
-             idle_in_transaction_session_timeout = '10min'\n\
-             temp_file_limit = '4GB'\n\
-             max_slot_wal_keep_size = '4GB'\n\
-             log_rotation_age = '1h'\n\
-             log_rotation_size = '10MB'\n\
-             log_parameter_max_length = 0\n\
-             log_parameter_max_length_on_error = 0\n\
-             timezone = 'UTC'\n",
-            listen = quote_setting(&listen::addresses(&settings.listen)),
-            port = settings.port,
-            connections = settings.max_connections,
-            sockets = path(&settings.socket_dir),
-        )
+        let libraries = tuned.remove("shared_preload_libraries").or(usual);
+        let conf = Conf {
+            listen: &settings.listen,
+            port: settings.port,
+            socket_dir: &settings.socket_dir,
+            max_connections: settings.max_connections,
+            layer: layer.as_deref(),
+            has_standbys: self.members.has_standbys(),
+            managed,
+            libraries: self.auditing.libraries(&libraries.unwrap_or_default()),
+            tuned,
+        };
+        conf.render()
     }
 
     /// The generated files whose content on disk differs from what the agent wrote.
@@ -274,6 +265,34 @@ impl ConfigFiles {
         }
         self.install_tls()?;
         sqlx::query("SELECT pg_reload_conf()").execute(&self.server).await?;
+        Ok(())
+    }
+
+    /// Installs the renewals of a taken-over server's own certificate.
+    pub(crate) async fn follow_kept_certificate(self: Arc<ConfigFiles>) {
+        loop {
+            tokio::time::sleep(RENEWAL_CHECK_EVERY).await;
+            if let Err(error) = self.install_renewal().await {
+                warn!(%error, "cannot check the server's certificate for a renewal");
+            }
+        }
+    }
+
+    async fn install_renewal(&self) -> Result<(), Error> {
+        let _files = self.lock().await;
+        let Some(kept) = self.members.kept_certificate().filter(|_| self.installation.has_data()) else {
+            return Ok(());
+        };
+        let pair = self.installation.choose_certificate(kept)?;
+        let has = |name: &str, pem: &str| {
+            fs::read_to_string(self.installation.settings.data_dir.join(name)).is_ok_and(|text| text == pem)
+        };
+        if !has(SERVER_CERT, &pair.chain) || !has(SERVER_KEY, &pair.key) {
+            self.install_tls()?;
+            // A server that is down reads the files when it starts.
+            let _ = self.postmaster.signal_reload();
+            info!("installed the renewal of the server's certificate");
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use reeve_database::server::capabilities::Capabilities;
-use reeve_database::{Error, Server, provision};
+use reeve_database::{Error, Server, provision, shared};
 
 use tracing::warn;
 
@@ -23,6 +23,7 @@ use crate::audit_log::{self, Auditing};
 use crate::config_files::ConfigFiles;
 use crate::desired_logins::DesiredLogins;
 use crate::hba::rules::HbaRules;
+use crate::installation::inherited::Claim;
 use crate::installation::settings::HostSettings;
 use crate::installation::{Installation, leftovers};
 use crate::lock_watchdog::LockWatchdog;
@@ -61,7 +62,7 @@ impl Host {
     /// Starts the instance of a group that has only one member. Creates the instance if it does not exist, and adopts
     /// it if it is already running. Waits until the instance accepts connections.
     pub async fn start(settings: HostSettings, tasks: Tasks) -> Result<Host, Error> {
-        let host = Host::open_dir(settings, false, tasks).await?;
+        let host = Host::open_dir(settings, false, None, tasks).await?;
         host.start_alone().await?;
         Ok(host)
     }
@@ -69,6 +70,7 @@ impl Host {
     /// Does the work of [`Host::start`] for a `Host` that [`Host::open_dir`] has already created.
     pub(crate) async fn start_alone(&self) -> Result<(), Error> {
         if !self.installation.has_data() {
+            self.installation.check_may_create()?;
             self.installation.check_nothing_is_missing(self.hba.file_with_tenants())?;
             self.supervisor.initdb().await?;
         }
@@ -83,22 +85,27 @@ impl Host {
         self.desired_logins.adopt(&self.server, &self.hba).await
     }
 
-    /// Checks the data directory and PostgreSQL's programs, without starting PostgreSQL.
+    /// Checks the data directory and PostgreSQL's programs, without starting PostgreSQL. `claim` is set if the group's
+    /// server was taken over.
     pub(crate) async fn open_dir(
         settings: HostSettings,
         may_be_standby: bool,
+        claim: Option<Claim>,
         tasks: Tasks,
     ) -> Result<Host, Error> {
-        let host = Host::new(Installation::open(settings, may_be_standby).await?, tasks).await?;
+        let host = Host::new(Installation::open(settings, may_be_standby, claim).await?, tasks).await?;
         audit_log::prepare(host.settings());
         host.installation.prepare_socket_dir().await?;
         // Remove stale lock files early. Otherwise the pid in such a file could be mistaken for the postmaster's pid.
-        leftovers::remove_stale_locks(host.settings());
+        leftovers::remove_stale_locks(&host.installation);
         // Prune now, in case old logs have filled the disk.
         host.prune_logs();
         // Start the lock watchdog before the agent logs in. If the instance was already running, catalog locks may be
         // blocking all logins.
         host.lock_watchdog.start(&host.tasks);
+        if host.installation.kept_certificate().is_some() {
+            host.tasks.spawn("kept certificate", host.config_files.clone().follow_kept_certificate());
+        }
         Ok(host)
     }
 
@@ -107,14 +114,16 @@ impl Host {
         let installation = Arc::new(installation);
         let (settings, connector) = (installation.settings(), installation.connector().await);
         let capabilities = Capabilities::of_superuser(connector.major);
-        let server = Server::new(connector, capabilities);
+        let mut server = Server::new(connector, capabilities);
+        if let Some(taken_over) = &installation.taken_over {
+            server = server.shared_locally(&taken_over.claim.cluster_id, &taken_over.claim.group);
+        }
         let members = Arc::new(Members::new(installation.clone()));
         let tuning = Arc::new(Tuning::open(installation.clone())?);
         let postmaster = Arc::new(Postmaster::new(installation.clone(), tuning.clone(), tasks.clone()));
         let hba = HbaRules::open(installation.clone(), members.clone(), postmaster.clone(), server.clone());
         let hba = Arc::new(hba.await?);
-        let auditing =
-            Arc::new(Auditing::new(&settings.audit, &installation.bin_dir, server.names().clone()));
+        let auditing = Arc::new(Auditing::new(&settings.audit, &installation.bin_dir, &server));
         let config_files = Arc::new(ConfigFiles::new(
             installation.clone(),
             members.clone(),
@@ -222,8 +231,23 @@ impl Host {
         }
     }
 
-    /// Creates the control roles and the canary database, and revokes public access. Safe to repeat.
+    /// Reads which databases were adopted, and updates `pg_hba.conf` to match. Does nothing unless the server was taken
+    /// over.
+    pub async fn refresh_adopted(&self) -> Result<(), Error> {
+        self.hba.refresh_tenants().await
+    }
+
+    /// Creates the control roles and the canary database. Unless the server was taken over, also revokes public access.
+    /// Safe to repeat.
     pub(crate) async fn make_control_roles(&self) -> Result<(), Error> {
+        if self.installation.is_taken_over() {
+            shared::claim(&self.server).await?;
+            self.server.load_adopted().await?;
+            self.hba.block_tenants_without_connect().await?;
+            shared::take_from_external(&self.server).await?;
+            self.refresh_adopted().await?;
+            return standbys::create_role(&self.server, &self.settings().standbys).await;
+        }
         provision::create_owner(&self.server).await?;
         standbys::create_role(&self.server, &self.settings().standbys).await?;
         provision::create_canary(&self.server).await

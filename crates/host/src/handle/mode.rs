@@ -26,6 +26,7 @@ impl Host {
     /// agent no longer copies allowlists from the registry, and only operations' steps change them.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
+            self.refresh_adopted().await?;
             self.desired_logins.take_from_catalog(&self.server).await?;
         }
         let before = self.mode();

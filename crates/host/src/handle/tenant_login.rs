@@ -32,10 +32,17 @@ impl Host {
             .port(settings.port)
             .username(Ident::role(tenant, login).as_str())
             .password(password)
-            .database(Ident::of(tenant).as_str())
-            .application_name(PROBE)
-            .ssl_mode(PgSslMode::VerifyFull)
-            .ssl_root_cert(&settings.tls.ca);
+            .database(&self.server.database(tenant))
+            .application_name(PROBE);
+        let options = match self.members.kept_certificate().is_some() {
+            false => options.ssl_mode(PgSslMode::VerifyFull).ssl_root_cert(&settings.tls.ca),
+            // sqlx refuses some certificates that libpq and Reeve's clients accept, such as a self-signed CA. So a
+            // probe verifies a taken-over server's own certificate, before any password is sent.
+            true => {
+                self.hba.probe(tenant).go().await?;
+                options.ssl_mode(PgSslMode::Require)
+            }
+        };
         let as_agent =
             options.clone().ssl_client_cert(&settings.tls.agent_cert).ssl_client_key(&settings.tls.agent_key);
         if self.hba.is_blocked(tenant) {

@@ -88,7 +88,7 @@ mod tests {
         let [active, suspended, unlisted] = [1, 2, 3].map(TenantId::from_random);
         let mut tenants = Allowlists::from([(active, vec![]), (suspended.clone(), vec![])]);
         let blocked = Blocked { all: false, tenants: [suspended.clone()].into() };
-        let text = hba::render(&tenants, &blocked, &[], "127.0.0.1/32", &[], "");
+        let text = hba::render(&tenants, &blocked, &[], "127.0.0.1/32", &[], "", None);
         tenants.insert(unlisted.clone(), vec![]);
         let saved = SavedAccess::read(folder.path(), &tenants, |id| hba::admits(&text, id)).unwrap();
         assert_eq!(saved.blocked.tenants, [suspended, unlisted].into());

@@ -27,6 +27,8 @@ pub struct HbaProbe {
     pub port: u16,
     pub ca: std::path::PathBuf,
     pub verify: Verify,
+    /// The name to expect in the server's certificate, if it is not `host`.
+    pub certified_name: Option<String>,
     pub user: String,
     pub database: String,
     pub replication: Option<&'static str>,
@@ -49,13 +51,15 @@ const TLS_ALERT: u8 = 21;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 impl HbaProbe {
-    /// A probe that connects to the tenant's database as the tenant's role `_a`, over TLS.
+    /// A probe that connects to the tenant's database as the tenant's role `_a`, over TLS. `HbaRules::probe` also
+    /// suits a taken-over server.
     pub fn at(settings: &HostSettings, tenant: &TenantId) -> HbaProbe {
         HbaProbe {
             host: settings.own_host().to_owned(),
             port: settings.port,
             ca: settings.tls.ca.clone(),
             verify: Verify::Full,
+            certified_name: None,
             user: Ident::role(tenant, RoleSuffix::A).as_str().to_owned(),
             database: Ident::of(tenant).as_str().to_owned(),
             replication: None,
@@ -91,9 +95,10 @@ impl HbaProbe {
         if socket.read_u8().await? != b'S' {
             return Err(Error::permanent("TLS", "the server offers no TLS"));
         }
-        let name = match self.host.parse::<IpAddr>() {
+        let host = self.certified_name.as_ref().unwrap_or(&self.host);
+        let name = match host.parse::<IpAddr>() {
             Ok(address) => ServerName::from(address),
-            Err(_) => ServerName::try_from(self.host.clone())
+            Err(_) => ServerName::try_from(host.clone())
                 .map_err(|_| Error::permanent("TLS", "postgres.listen is not a valid host name"))?,
         };
         let connector = std::fs::read(&self.ca)

@@ -1,22 +1,26 @@
 //! Persists each tenant's allowed addresses, and writes, reloads and verifies `pg_hba.conf` to match.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use reeve_database::{Error, Server};
+use reeve_database::{Error, Server, admission, shared};
 use reeve_domain::TenantId;
 use reeve_domain::values::Cidr;
+use reeve_pki::server_ca::Verify;
 use sqlx::Row;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::access::{Allowlists, Blocked, SavedAccess};
 use super::probe::{HbaProbe, HbaProbeResult};
+use super::taken_over::{Additions, Tenants};
 use crate::installation::Installation;
+use crate::installation::data_dir::is_generated;
+use crate::installation::tenants::SavedTenants;
 use crate::members::Members;
 use crate::mode::Mode;
 use crate::postmaster::Postmaster;
@@ -33,6 +37,8 @@ pub struct HbaRules {
     folder: PathBuf,
     wanted: Mutex<Allowlists>,
     access: Mutex<SavedAccess>,
+    /// Set on a taken-over server.
+    tenants: Option<Mutex<Tenants>>,
     pub(crate) mode: watch::Sender<Mode>,
     /// Held while `pg_hba.conf` is rendered and written. Unlike `update_lock`, this lock is never held while the agent
     /// waits for PostgreSQL.
@@ -79,7 +85,18 @@ impl HbaRules {
         let wanted = saved.unwrap_or_default();
         let last_rules = std::fs::read_to_string(settings.data_dir.join("pg_hba.conf")).unwrap_or_default();
         let access = SavedAccess::read(folder, &wanted, |tenant| hba::admits(&last_rules, tenant))?;
+        let mut tenants = None;
+        if installation.is_taken_over() {
+            let saved = SavedTenants::read(folder)?;
+            for (tenant, database) in &saved.adopted {
+                server.note_adopted(tenant, Some(database));
+            }
+            let is_first_start = !is_generated(&settings.data_dir.join("pg_hba.conf"))?;
+            tenants =
+                Some(Mutex::new(Tenants { saved, awaits_list: writer.are_allowlists_lost, is_first_start }));
+        }
         Ok(HbaRules {
+            tenants,
             folder: folder.to_owned(),
             wanted: Mutex::new(wanted),
             access: Mutex::new(access),
@@ -159,6 +176,9 @@ impl HbaRules {
                 wanted.entry(id.clone()).or_insert_with(|| cidrs.clone());
             }
             (writer.is_save_due, writer.is_write_due) = (true, true);
+        }
+        if let Some(tenants) = &self.tenants {
+            writer.is_write_due |= std::mem::take(&mut tenants.lock().awaits_list);
         }
         writer.listed = Some(allowlists);
         if self.access.lock().blocked != blocked {
@@ -287,7 +307,105 @@ impl HbaRules {
             &settings.own_address(),
             &settings.standbys.from,
             &self.members.replication_hba_lines(),
+            self.additions(mode, &blocked).as_ref(),
         )
+    }
+
+    fn additions(&self, mode: Mode, blocked: &Blocked) -> Option<Additions> {
+        let (tenants, layer) = (self.tenants.as_ref()?.lock().clone(), self.installation.layer()?);
+        let allowlists = self.allowlists();
+        // The former rules' clients do not ask the registry, so only the primary may admit them. A sole member admits
+        // them from the moment that PostgreSQL has started.
+        let admits_former = mode == Mode::Primary || !self.members.has_standbys();
+        Some(Additions {
+            major: self.server.connector().major,
+            tenants: tenants.guarded(&allowlists, blocked),
+            closed: tenants.closed(&allowlists, blocked, mode),
+            databases: tenants.saved.adopted,
+            rules: admits_former.then(|| layer.hba.clone()),
+        })
+    }
+
+    /// The adopted tenants whose old logins are refused.
+    pub(crate) fn closed_to_old_logins(&self) -> BTreeSet<TenantId> {
+        let (allowlists, blocked, mode) = (self.allowlists(), self.blocked(), self.mode());
+        self.tenants
+            .as_ref()
+            .map(|tenants| tenants.lock().closed(&allowlists, &blocked, mode))
+            .unwrap_or_default()
+    }
+
+    /// Reads a taken-over server's tenants and their databases' names from its catalog, and updates the rules.
+    pub(crate) async fn refresh_tenants(&self) -> Result<(), Error> {
+        if self.tenants.is_none() {
+            return Ok(());
+        }
+        let _guard = self.update_lock.lock().await;
+        self.server.load_adopted().await?;
+        let mut all = shared::tenants(&self.server).await?;
+        all.extend(self.allowlists().into_keys());
+        self.note_tenants(|known| *known = all);
+        let is_current = {
+            let _writer = disk::lock(&self.writer);
+            std::fs::read(self.path())? == self.text().as_bytes()
+        };
+        if is_current { Ok(()) } else { self.write_and_reload().await }
+    }
+
+    /// Changes the set of a taken-over server's tenants, and saves it with the current names of their databases. The
+    /// caller must hold `update_lock`.
+    fn note_tenants(&self, change: impl FnOnce(&mut BTreeSet<TenantId>)) {
+        let Some(tenants) = &self.tenants else {
+            return;
+        };
+        let mut saved = tenants.lock().saved.clone();
+        change(&mut saved.all);
+        let adopted = saved.all.iter().filter(|tenant| self.server.is_adopted(tenant));
+        saved.adopted = adopted.map(|tenant| (tenant.clone(), self.server.database(tenant))).collect();
+        let before = std::mem::replace(&mut tenants.lock().saved, saved.clone());
+        // A full disk must not stop a promotion. The next start reads the catalog again.
+        if before != saved
+            && let Err(error) = saved.write(&self.folder)
+        {
+            warn!(%error, "the names of the adopted databases could not be saved");
+        }
+    }
+
+    /// Until the registry's list arrives, blocks the tenants that lack `CONNECT`. That is how they were suspended
+    /// while the server was external. Call this before the privilege is granted again.
+    pub(crate) async fn block_tenants_without_connect(&self) -> Result<(), Error> {
+        if !self.are_allowlists_lost() {
+            return Ok(());
+        }
+        let mut closed = admission::all(&self.server).await?;
+        closed.retain(|_, is_open| !*is_open);
+        if closed.is_empty() {
+            return Ok(());
+        }
+        let access = {
+            let mut access = self.access.lock();
+            access.blocked.tenants.extend(closed.into_keys());
+            access.clone()
+        };
+        // Save no allowlists. An empty file would count as the truth, and the registry's would not replace it.
+        access.write(&self.folder)?;
+        self.refresh_tenants().await
+    }
+
+    /// A probe that connects to the tenant's database as the tenant's role `_a`, over TLS.
+    pub fn probe(&self, tenant: &TenantId) -> HbaProbe {
+        let usual = HbaProbe::at(&self.installation.settings, tenant);
+        let probe = HbaProbe { database: self.server.database(tenant), ..usual };
+        match self.members.kept_certificate() {
+            None => probe,
+            // That certificate need not name the address of the probe. With a public CA, a name is checked anyway.
+            Some(_) => HbaProbe {
+                ca: self.installation.kept_ca_file(),
+                verify: Verify::Ca,
+                certified_name: self.installation.certificate_state().name,
+                ..probe
+            },
+        }
     }
 
     /// Writes `pg_hba.conf` for the current mode, without a reload.
@@ -313,10 +431,10 @@ impl HbaRules {
         from.iter().chain(&self.own_ranges).cloned().collect()
     }
 
-    /// Whether pg_hba.conf on disk names the tenant.
+    /// Whether pg_hba.conf on disk has a rule that admits one of the tenant's logins.
     pub fn file_mentions(&self, tenant: &TenantId) -> Result<bool, Error> {
         let text = std::fs::read_to_string(self.path())?;
-        Ok(text.contains(tenant.as_str()))
+        Ok(hba::mentions(&text, tenant))
     }
 
     /// The desired allowlists of all tenants.
@@ -335,6 +453,8 @@ impl HbaRules {
             None => wanted.remove(tenant),
         };
         let open = wanted.contains_key(tenant);
+        // On a taken-over server, the former rules must not admit the tenant's logins once its own rules are gone.
+        self.note_tenants(|known| known.extend([tenant.clone()]));
         self.keep(wanted)?;
         let changed = match self.write_and_reload().await {
             Ok(()) => self.wait_until_in_force(tenant, open).await,
@@ -414,7 +534,7 @@ impl HbaRules {
 
     /// Waits until a connection probe confirms that the tenant's new rules are in effect.
     async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
-        let probe = HbaProbe::at(&self.installation.settings, tenant);
+        let probe = self.probe(tenant);
         let poll = async {
             loop {
                 match probe.go().await? {

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use tracing::{info, warn};
 
+use super::Installation;
 use super::settings::HostSettings;
 use crate::disk::{read_if_there, write_durably};
 use crate::guard::is_postgres_alive;
@@ -17,10 +18,14 @@ use crate::guard::is_postgres_alive;
 const INITDB_MARKER: &str = "initdb-running";
 
 /// Removes the instance's lock files, unless a process of the instance is still running. A failure is only logged.
-pub(crate) fn remove_stale_locks(settings: &HostSettings) {
-    let socket_lock = settings.socket_dir.join(format!(".s.PGSQL.{}.lock", settings.port));
-    if let Err(error) = remove_locks(&settings.data_dir, &socket_lock) {
-        warn!(%error, "PostgreSQL's stale lock files could not be removed");
+pub(crate) fn remove_stale_locks(installation: &Installation) {
+    let (settings, layer) = (&installation.settings, installation.layer());
+    let former = layer.iter().flat_map(|layer| &layer.socket_dirs).map(|name| settings.data_dir.join(name));
+    for folder in former.chain([settings.socket_dir.clone()]) {
+        let socket_lock = folder.join(format!(".s.PGSQL.{}.lock", settings.port));
+        if let Err(error) = remove_locks(&settings.data_dir, &socket_lock) {
+            warn!(%error, "PostgreSQL's stale lock files could not be removed");
+        }
     }
 }
 

@@ -3,13 +3,17 @@
 pub(crate) mod auto_conf;
 pub(crate) mod binaries;
 pub(crate) mod control_file;
-mod data_dir;
+pub(crate) mod data_dir;
 pub mod emergency_psql;
+pub mod inherited;
+pub(crate) mod kept_certificate;
 pub(crate) mod leftovers;
 pub mod listen;
 pub(crate) mod logs;
 mod os_user;
 pub mod settings;
+pub(crate) mod tablespaces;
+pub(crate) mod tenants;
 pub(crate) mod unlogged;
 pub(crate) mod work_folder;
 
@@ -21,6 +25,7 @@ use reeve_database::marks::SUPERUSER;
 use reeve_database::server::connector::{Connector, Programs, Transport};
 use tokio::process::Command;
 
+use self::inherited::{Claim, TakenOver};
 use self::os_user::OsUser;
 use self::settings::HostSettings;
 
@@ -29,16 +34,26 @@ pub struct Installation {
     pub(crate) settings: HostSettings,
     pub(crate) owner: OsUser,
     pub(crate) bin_dir: PathBuf,
+    pub(crate) taken_over: Option<TakenOver>,
 }
 
 impl Installation {
-    /// Checks the data directory, and finds the PostgreSQL programs of the matching version.
-    pub(crate) async fn open(settings: HostSettings, may_be_standby: bool) -> Result<Installation, Error> {
+    /// Checks the data directory, and finds the PostgreSQL programs of the matching version. `claim` is set if the
+    /// group's server was taken over.
+    pub(crate) async fn open(
+        settings: HostSettings,
+        may_be_standby: bool,
+        claim: Option<Claim>,
+    ) -> Result<Installation, Error> {
         let owner = OsUser::find(settings.run_as.as_deref())?;
         leftovers::undo_interrupted_initdb(&settings)?;
         let version = data_dir::inspect(&settings.data_dir, may_be_standby)?;
+        let taken_over = TakenOver::open(&settings.data_dir, claim)?;
         let bin_dir = binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
-        Ok(Installation { settings, owner, bin_dir })
+        let installation = Installation { settings, owner, bin_dir, taken_over };
+        // A standby may have no layer until its clone is complete. `configure` reports any other failure.
+        let _ = installation.read_layer();
+        Ok(installation)
     }
 
     pub fn settings(&self) -> &HostSettings {

@@ -13,6 +13,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::info;
 
 use super::Installation;
+use super::tablespaces::database_folders;
 
 const PAGE_BYTES: u64 = 8192;
 
@@ -22,8 +23,8 @@ pub(crate) type InitForks = JoinHandle<io::Result<Vec<PathBuf>>>;
 impl Installation {
     /// Starts to search every database's folder in the background, so that the search overlaps with the promotion.
     pub(crate) fn find_init_forks(&self) -> InitForks {
-        let base = self.settings.data_dir.join("base");
-        spawn_blocking(move || init_forks(&base))
+        let data_dir = self.settings.data_dir.clone();
+        spawn_blocking(move || init_forks(&data_dir))
     }
 
     /// Whether any database has an unlogged table or sequence.
@@ -49,10 +50,10 @@ pub(crate) async fn repair_unlogged_sequences(server: &Server, forks: InitForks)
     Ok(spawn_blocking(reset).await.map_err(io::Error::from)??)
 }
 
-fn init_forks(base: &Path) -> io::Result<Vec<PathBuf>> {
+fn init_forks(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut forks = Vec::new();
-    for database in fs::read_dir(base)? {
-        forks.extend(init_forks_in(&database?.path())?);
+    for folder in database_folders(data_dir)?.into_values().flatten() {
+        forks.extend(init_forks_in(&folder)?);
     }
     Ok(forks)
 }

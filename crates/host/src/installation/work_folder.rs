@@ -1,7 +1,7 @@
 //! The folder next to the data directory, in which the agent keeps keys, clones and scratch servers.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use reeve_database::Error;
 
@@ -12,20 +12,29 @@ const MARKER: &str = "created-by-reeve-agent";
 
 pub(crate) const SERVER_KEY: &str = "reeve_server.key";
 
+/// The work folder of this data directory.
+pub(super) fn of(data_dir: &Path) -> PathBuf {
+    follow_link(data_dir).with_added_extension("reeve")
+}
+
+fn follow_link(data_dir: &Path) -> PathBuf {
+    let named: PathBuf = data_dir.components().collect();
+    match (fs::read_link(&named), named.parent()) {
+        (Ok(target), Some(parent)) => parent.join(target).components().collect(),
+        _ => named,
+    }
+}
+
 impl Installation {
     /// The path of the data directory. If `postgres.data_dir` is a symbolic link, this is its target.
     pub(crate) fn real_data_dir(&self) -> PathBuf {
-        let named: PathBuf = self.settings.data_dir.components().collect();
-        match (fs::read_link(&named), named.parent()) {
-            (Ok(target), Some(parent)) => parent.join(target).components().collect(),
-            _ => named,
-        }
+        follow_link(&self.settings.data_dir)
     }
 
     /// The folder that holds keys and unfinished clones. It is next to the data directory, so that a finished clone
     /// can replace the data directory by a rename.
     pub(crate) fn work_folder(&self) -> PathBuf {
-        self.real_data_dir().with_added_extension("reeve")
+        of(&self.settings.data_dir)
     }
 
     /// Whether the work folder exists and was created by the agent.

@@ -8,15 +8,17 @@ use std::collections::BTreeSet;
 
 use reeve_database::Error;
 use reeve_database::backup::shortened;
-use reeve_database::integrity::{Relation, amcheck, folder_of, list};
-use reeve_domain::TenantId;
+use reeve_database::integrity::{Relation, amcheck, list};
 use reeve_domain::group::integrity::SERVER;
 use reeve_domain::machine::frozen_text::DAMAGED_PAGES;
 
 use crate::handle::Host;
+use crate::installation::tablespaces::database_folders;
 
 /// The maximum number of relations that are named in a description of damage.
 const NAMES_MAX: usize = 3;
+const NO_CHECKSUMS: &str = "pages are not checked: PostgreSQL runs without data checksums, \
+    or with a non-default page or segment size";
 
 /// The result of a check. It names damaged relations and files. It never includes PostgreSQL's messages about them,
 /// because those may quote a row.
@@ -27,39 +29,61 @@ pub struct Outcome {
     /// The objects that failed `amcheck` and are not in `on_disk`.
     pub inconsistent: BTreeSet<String>,
     pub has_amcheck: bool,
+    /// What this server does not allow to be checked. Everything else was checked.
+    pub not_checked: Option<&'static str>,
     /// Why the check did not finish. Damage that was found before the error is still reported.
     pub error: Option<Error>,
 }
 
-/// Checks a tenant's database. If `database` is [`SERVER`], checks the pages of all data that belongs to no tenant.
+/// Checks the database of the tenant with this id. If `database` is [`SERVER`], checks the pages of all data that
+/// belongs to no tenant.
 pub async fn check(host: &Host, database: &str, bytes_per_s: u64) -> Outcome {
     let mut outcome = Outcome::default();
     let checked = match database {
         SERVER => check_server(host, bytes_per_s, &mut outcome).await,
-        _ => check_tenant(host, database, bytes_per_s, &mut outcome).await,
+        _ => check_tenant(host, &host.server().database_of(database), bytes_per_s, &mut outcome).await,
     };
     outcome.error = checked.err();
     outcome
 }
 
 async fn check_server(host: &Host, bytes_per_s: u64, outcome: &mut Outcome) -> Result<(), Error> {
+    if !pages::is_supported(host).await? {
+        outcome.not_checked = Some(NO_CHECKSUMS);
+        return Ok(());
+    }
     if !pages::scan(host, "global", bytes_per_s).await?.is_empty() {
         outcome.on_disk.insert("the shared catalogs".to_owned());
     }
-    let all = sqlx::query_scalar("SELECT datname::text FROM pg_database");
-    let all: Vec<String> = all.fetch_all(host.server()).await?;
-    for name in all.iter().filter(|name| TenantId::parse(name).is_err()) {
-        let Some(folder) = folder_of(host.server(), name).await? else {
-            continue;
-        };
-        match pages::scan(host, &folder, bytes_per_s).await {
+    let all = sqlx::query_as("SELECT datname::text, oid::int8 FROM pg_database");
+    let all: Vec<(String, i64)> = all.fetch_all(host.server()).await?;
+    for (name, oid) in all.iter().filter(|(name, _)| host.server().tenant_served_from(name).is_none()) {
+        match scan_database(host, *oid, bytes_per_s).await {
             Ok(damaged) if damaged.is_empty() => {}
             Ok(_) => drop(outcome.on_disk.insert(format!("database {name}"))),
-            Err(_) if folder_of(host.server(), name).await?.is_none() => {}
+            Err(_) if oid_of(host, name).await? != Some(*oid) => {}
             Err(error) => return Err(error),
         }
     }
     Ok(())
+}
+
+async fn oid_of(host: &Host, database: &str) -> Result<Option<i64>, Error> {
+    let query = sqlx::query_scalar("SELECT oid::int8 FROM pg_database WHERE datname = $1");
+    Ok(query.bind(database).fetch_optional(host.server()).await?)
+}
+
+/// Scans a database's folders in all tablespaces, and returns the paths of the relations that have damaged pages.
+async fn scan_database(host: &Host, oid: i64, bytes_per_s: u64) -> Result<BTreeSet<String>, Error> {
+    let data_dir = &host.settings().data_dir;
+    let folders = pages::blocking(data_dir, database_folders).await?.remove(&oid);
+    let folders = folders.ok_or_else(|| Error::retry("INTEGRITY_CHECK", "the database has no folder"))?;
+    let mut damaged = BTreeSet::new();
+    for folder in folders {
+        let folder = folder.strip_prefix(data_dir).unwrap_or(&folder).display().to_string();
+        damaged.extend(pages::scan(host, &folder, bytes_per_s).await?);
+    }
+    Ok(damaged)
 }
 
 async fn check_tenant(
@@ -68,9 +92,15 @@ async fn check_tenant(
     bytes_per_s: u64,
     outcome: &mut Outcome,
 ) -> Result<(), Error> {
-    let folder = folder_of(host.server(), database).await?;
-    let folder = folder.ok_or_else(|| Error::retry("INTEGRITY_CHECK", "the database does not exist"))?;
-    let damaged = pages::scan(host, &folder, bytes_per_s).await?;
+    let oid = oid_of(host, database).await?;
+    let oid = oid.ok_or_else(|| Error::retry("INTEGRITY_CHECK", "the database does not exist"))?;
+    let damaged = match pages::is_supported(host).await? {
+        true => scan_database(host, oid, bytes_per_s).await?,
+        false => {
+            outcome.not_checked = Some(NO_CHECKSUMS);
+            BTreeSet::new()
+        }
+    };
     let relations = match list(host.server(), database).await {
         Ok(relations) => relations,
         Err(error) => {

@@ -40,13 +40,14 @@ struct Segment {
     number: u32,
 }
 
-/// Scans one folder of the data directory, and returns the paths of the relations that have damaged pages.
+/// Whether the server's pages have checksums, and the usual sizes.
+pub(super) async fn is_supported(host: &Host) -> Result<bool, Error> {
+    Ok(sqlx::query_scalar(IS_SUPPORTED).fetch_one(host.server()).await?)
+}
+
+/// Scans one folder of the data directory, and returns the paths of the relations that have damaged pages. Call it only
+/// if [`is_supported`].
 pub(super) async fn scan(host: &Host, folder: &str, bytes_per_s: u64) -> Result<BTreeSet<String>, Error> {
-    let is_supported: bool = sqlx::query_scalar(IS_SUPPORTED).fetch_one(host.server()).await?;
-    if !is_supported {
-        let why = "PostgreSQL runs without data checksums, or with a non-default page or segment size";
-        return Err(Error::permanent("INTEGRITY_CHECK", why));
-    }
     let data_dir = &host.settings().data_dir;
     let mut suspects = BTreeMap::new();
     let mut unpaced_bytes = 0;

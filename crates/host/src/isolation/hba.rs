@@ -14,13 +14,17 @@ use crate::handle::Host;
 /// certificate. The second is for moving a tenant: it lets the old server connect to the tenant's new database with a
 /// certificate and a password.
 ///
-/// `$1` lists the tenants that the check is not about. The rules for their databases are only parsed.
-const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules \
-        WHERE error IS NOT NULL OR cardinality(database) > 1 OR database[1] NOT IN (SELECT unnest($1::text[]))) \
+/// `$1` lists the databases of the tenants that the check is not about. Their rules are only parsed. `$2` is whether
+/// the server was taken over. Its former rules follow the line that rejects `ctl_agent`, and rule F17 judges them.
+const OPEN: &str = "WITH listed AS MATERIALIZED (SELECT * FROM pg_hba_file_rules \
+        WHERE error IS NOT NULL OR cardinality(database) > 1 OR database[1] NOT IN (SELECT unnest($1::text[]))), \
+    rules AS (SELECT * FROM listed WHERE error IS NOT NULL OR NOT $2 OR coalesce(line_number < ( \
+        SELECT min(line_number) FROM listed WHERE auth_method = 'reject' AND 'ctl_agent' = ANY (user_name)), true)) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \
     UNION ALL \
-    SELECT substring(array_to_string(database, ',') from '^t_[0-9a-f]{12}$'), \
+    SELECT coalesce(substring(array_to_string(database, ',') from '^t_[0-9a-f]{12}$'), \
+        CASE WHEN $2 THEN substring(user_name[1] from '^t_[0-9a-f]{12}') END), \
     format('%s %s %s %s %s', type, array_to_string(database, ','), array_to_string(user_name, ','), \
         coalesce(address, ''), auth_method), why, '' \
     FROM rules CROSS JOIN LATERAL (VALUES \
@@ -49,8 +53,9 @@ pub(super) async fn check(
 ) -> Result<Vec<ObservedFinding>, Error> {
     type Row = (Option<String>, String, Option<String>, String);
     let others = host.hba().allowlists().into_keys().filter(|tenant| !target.is_about(tenant));
-    let others: Vec<String> = others.map(|tenant| tenant.to_string()).collect();
-    let open: Vec<Row> = sqlx::query_as(OPEN).bind(others).fetch_all(&mut *session).await?;
+    let others: Vec<String> = others.map(|tenant| host.server().database(&tenant)).collect();
+    let query = sqlx::query_as(OPEN).bind(others).bind(host.installation().is_taken_over());
+    let open: Vec<Row> = query.fetch_all(&mut *session).await?;
     let findings = open.into_iter().map(|(of, what, why, detail)| {
         let subject = why.map_or(what.clone(), |why| format!("{what}: {why}"));
         found(Rule::Hba, tenant(of), subject, detail)

@@ -1,18 +1,20 @@
-//! Checks isolation rules F1 to F13 on one instance: its catalogs, its files and the agent's own state.
+//! Checks isolation rules F1 to F13 and F17 on one instance: its catalogs, its files and the agent's own state.
 //!
 //! ```text
-//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12) ─► findings
+//! shared_catalogs (F1–F7, F9, F13) · agent_state (F5) · logins (F10, F11) · hba (F8) · settings (F12)
+//!     · inherited (F17) ─► findings
 //! ```
 //! The checks never run a view, function or operator that a tenant wrote.
 
 mod agent_state;
 mod hba;
+mod inherited;
 mod settings;
 
 use std::collections::BTreeMap;
 
 use reeve_database::Error;
-use reeve_database::isolation::streams::Registered;
+use reeve_database::isolation::streams::{Registered, is_slot_of_move};
 use reeve_database::isolation::{AllowedObjects, CheckTarget, begin, found, logins, shared_catalogs};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 
@@ -40,6 +42,10 @@ pub async fn check(
     let mut found = shared_catalogs::check(host.server(), &mut session, allowed, target).await?;
     let registered = registered.or_since(registered_streams(host));
     found.retain(|found| !registered.has_slot(&found.subject));
+    // `has_slot` recognises a move's slot only in a database that is named after its tenant.
+    let is_adopted =
+        |found: &ObservedFinding| found.tenant.as_ref().is_some_and(|of| host.server().is_adopted(of));
+    found.retain(|found| !(is_slot_of_move(&found.subject) && is_adopted(found)));
     let wanted = host.desired_logins().checksums();
     // The agent is a superuser here, so the login check never skips anything for lack of privileges. Only the
     // `findings` of its result are needed.
@@ -47,6 +53,7 @@ pub async fn check(
     found.extend(settings::check(host, &mut session).await?);
     found.extend(hba::check(host, &mut session, target).await?);
     found.extend(agent_state::check(host, target));
+    found.extend(inherited::check(host));
     found.extend(foreign(host).await);
     Ok(found)
 }

@@ -11,6 +11,7 @@ use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
 use crate::audit_log::settings::other_libraries;
+use crate::config_files::conf::without;
 use crate::handle::Host;
 
 /// Settings from `ALTER SYSTEM`, which take precedence over the generated file.
@@ -52,7 +53,8 @@ async fn compare(host: &Host, session: &mut PgConnection) -> Result<Vec<Observed
         }
     }
     let libraries = is.get(PRELOADED).cloned().flatten().unwrap_or_default();
-    if let Some(why) = protection(PRELOADED, &other_libraries(&libraries)) {
+    let inherited = host.installation().inherited(PRELOADED).unwrap_or_default();
+    if let Some(why) = protection(PRELOADED, &without(&other_libraries(&libraries), &inherited)) {
         let detail = format!("it is {libraries:?}, and {why}");
         all.push(found(Rule::Setting, None, format!("setting {PRELOADED}"), detail));
     }

@@ -15,6 +15,7 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use reeve_database::roles::REPLICATOR;
 use reeve_database::{Error, identifiers};
+use reeve_domain::takeover::KeptCertificate;
 use sqlx::PgConnection;
 
 use crate::installation::work_folder::SERVER_KEY;
@@ -100,6 +101,11 @@ impl Members {
     /// Whether the instance's group has other members.
     pub fn has_standbys(&self) -> bool {
         !self.settings.lock().peers.is_empty()
+    }
+
+    /// A taken-over server's own certificate, while the server serves it. With standbys, all members serve Reeve's.
+    pub(crate) fn kept_certificate(&self) -> Option<&KeptCertificate> {
+        self.installation.kept_certificate().filter(|_| !self.has_standbys())
     }
 
     pub fn current(&self) -> MemberSettings {

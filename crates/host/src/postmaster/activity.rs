@@ -69,6 +69,11 @@ impl Postmaster {
     }
 }
 
+/// Whether the process serves no connection. A backend has no title until it has read its startup packet.
+pub(super) fn is_background_process(pid: i32) -> bool {
+    title_of(pid).is_some_and(|title| !title.starts_with("walsender ") && !is_client_session(&title))
+}
+
 /// A session's title has the client's address. Its first word proves nothing, because a role can be named `archiver`.
 fn is_client_session(title: &str) -> bool {
     !title.starts_with("walsender ") && (title.contains('(') || title.contains("[local]"))

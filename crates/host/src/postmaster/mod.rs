@@ -26,7 +26,7 @@ use tracing::info;
 use self::activity::Activity;
 use crate::guard;
 use crate::installation::auto_conf::AUTO_CONF;
-use crate::installation::{Installation, leftovers};
+use crate::installation::{Installation, inherited, leftovers};
 use crate::tasks::Tasks;
 use crate::tuning::Tuning;
 
@@ -107,7 +107,8 @@ impl Postmaster {
     /// Returns the new postmaster's pid.
     pub(crate) fn spawn(&self, options: &[String]) -> std::io::Result<u32> {
         let data = &self.installation.settings.data_dir;
-        leftovers::remove_stale_locks(&self.installation.settings);
+        inherited::check_is_active(data).map_err(|error| std::io::Error::other(error.to_string()))?;
+        leftovers::remove_stale_locks(&self.installation);
         let log = self.installation.open_startup_log()?;
         let mut command = self.installation.command("postgres");
         command.arg("-D").arg(data).args(options);
@@ -167,8 +168,10 @@ impl Postmaster {
     /// `pg_stat_activity`.
     pub fn processes(&self) -> Result<Vec<i32>, Error> {
         // The logger never appears in `pg_stat_activity`, so it would look like a backend that is still connecting.
+        // Neither may the background workers of a taken-over server's libraries.
+        let is_worker = |pid: i32| self.installation.is_taken_over() && activity::is_background_process(pid);
         let all = self.children()?.into_iter();
-        Ok(all.filter(|pid| !is(*pid, "logger")).collect())
+        Ok(all.filter(|pid| !is(*pid, "logger") && !is_worker(*pid)).collect())
     }
 
     pub(crate) fn children(&self) -> Result<BTreeSet<i32>, Error> {

@@ -12,6 +12,8 @@ use reeve_domain::TenantId;
 const EVERYDAY: [&str; 11] =
     ["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "CALL", "FETCH", "COMMIT", "PARSE", "BIND"];
 
+const LOCAL: &str = "[local]";
+
 /// The title of a session, or of a backend that is still logging in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessTitle {
@@ -33,12 +35,15 @@ impl ProcessTitle {
     pub(crate) fn parse(title: &str) -> Option<ProcessTitle> {
         let title = title.strip_prefix("postgres: ")?.trim_end_matches(['\0', ' ']);
         let waits = title.strip_suffix(" waiting");
-        let mut words = waits.unwrap_or(title).splitn(4, ' ');
+        let words: Vec<&str> = waits.unwrap_or(title).split(' ').collect();
+        // An adopted database's name may hold spaces. No command looks like an address, so take the last one.
+        let from = words.iter().rposition(|word| is_address(word)).filter(|at| *at >= 2).unwrap_or(2);
+        let command = words.get(from + 1..).filter(|rest| !rest.is_empty())?;
         Some(ProcessTitle {
-            role: words.next()?.to_owned(),
-            database: words.next()?.to_owned(),
-            is_local: words.next()? == "[local]",
-            command: words.next()?.to_owned(),
+            role: words[0].to_owned(),
+            database: words[1..from].join(" "),
+            is_local: words[from] == LOCAL,
+            command: command.join(" "),
             is_waiting: waits.is_some(),
         })
     }
@@ -73,5 +78,31 @@ impl ProcessTitle {
 
     pub(crate) fn is_logging_in(&self) -> bool {
         matches!(self.command.as_str(), "authentication" | "startup")
+    }
+}
+
+/// Whether the word is `[local]`, or a host with a port in parentheses.
+fn is_address(word: &str) -> bool {
+    let port = word.strip_suffix(')').and_then(|rest| rest.rsplit_once('('));
+    word == LOCAL || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_databases_name_may_hold_spaces() {
+        for (title, expected) in [
+            ("app shop [local] idle in transaction", Some(("shop", "idle in transaction"))),
+            ("app my old shop 10.0.0.7(40112) CREATE RULE waiting", Some(("my old shop", "CREATE RULE"))),
+            ("app a [local] b(1) ::1(40112) SELECT", Some(("a [local] b(1)", "SELECT"))),
+            ("app my shop [local]", None),
+            ("checkpointer", None),
+        ] {
+            let parsed = ProcessTitle::parse(&format!("postgres: {title}\0"));
+            let parts = parsed.as_ref().map(|title| (title.database.as_str(), title.command.as_str()));
+            assert_eq!(parts, expected, "{title}");
+        }
     }
 }

@@ -156,8 +156,8 @@ impl Replicator {
             lease.release()?;
         }
         let positions = PositionFile::open(&config.agent_dir)?;
-        let host =
-            Host::open_dir(settings, !is_alone, tasks.clone()).await.context("PostgreSQL did not start")?;
+        let host = Host::open_dir(settings, !is_alone, saved.topology.claim.clone(), tasks.clone()).await;
+        let host = host.context("PostgreSQL did not start")?;
         if is_alone {
             reverted::start_alone(&host, &positions).await.context("PostgreSQL did not start")?;
         }

@@ -14,6 +14,8 @@ use crate::disk;
 
 const FILE: &str = "replication.json";
 const FORMAT: u32 = 1;
+/// The format on a taken-over server. An earlier release must refuse the file, or it would run the server as its own.
+const TAKEN_OVER_FORMAT: u32 = 2;
 
 /// The saved state. The default value describes the only member of a group, and is not written to the file. So a
 /// missing file was either lost or never needed. The `startup` module finds out which.
@@ -80,7 +82,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn open(folder: &Path) -> io::Result<Store> {
         let path = folder.join(FILE);
-        let saved: Saved = disk::read_state(&path, Some(FORMAT))?.unwrap_or_default();
+        let saved: Saved = disk::read_state(&path, Some(TAKEN_OVER_FORMAT))?.unwrap_or_default();
         Ok(Store { path: Arc::new(Mutex::new(path)), current: watch::Sender::new(Arc::new(saved)) })
     }
 
@@ -111,9 +113,10 @@ impl Store {
             return Ok(());
         }
         next.has_had_standbys |= !next.topology.is_single_member();
-        // A group that never had a standby writes no file, and so needs no disk space for it.
-        if next.has_had_standbys || next.is_undecided {
-            next.format = FORMAT;
+        let is_taken_over = next.topology.claim.is_some();
+        // Any other group that never had a standby writes no file, and so needs no disk space for it.
+        if next.has_had_standbys || next.is_undecided || is_taken_over {
+            next.format = if is_taken_over { TAKEN_OVER_FORMAT } else { FORMAT };
             disk::write_durably(&path, &serde_json::to_vec_pretty(&next)?)?;
         } else if self.get().is_undecided {
             std::fs::remove_file(&*path)?;
@@ -126,6 +129,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::installation::inherited::Claim;
     use crate::release_data;
     use crate::replication::topology::Phase;
 
@@ -139,6 +143,16 @@ mod tests {
             store.update(move |saved| saved.topology.phase = phase).await.unwrap();
             assert_eq!(Store::open(folder.path()).unwrap().get(), store.get());
         }
+    }
+
+    #[tokio::test]
+    async fn a_taken_over_sole_member_saves_its_claim_in_a_newer_format() {
+        let folder = tempfile::tempdir().unwrap();
+        let claim = Claim { cluster_id: "c".to_owned(), group: "g".to_owned() };
+        let store = Store::open(folder.path()).unwrap();
+        store.update(|saved| saved.topology.claim = Some(claim)).await.unwrap();
+        assert!(Store::open(folder.path()).unwrap().get().topology.claim.is_some());
+        assert!(disk::read_state::<Saved>(&folder.path().join(FILE), Some(FORMAT)).is_err());
     }
 
     #[test]

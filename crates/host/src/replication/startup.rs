@@ -16,6 +16,7 @@ use super::saved::{Saved, Stage, Store};
 use super::topology::Topology;
 use super::{MemberConfig, sync};
 use crate::guard;
+use crate::installation::inherited;
 use crate::members::is_configured_for_standbys;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -58,6 +59,10 @@ pub(super) async fn decide(
             saved.stage = if is_standby { Stage::Passive } else { Stage::Open };
         };
         store.update(forget).await?;
+    }
+    // Without the claim, the agent would treat every database of a taken-over server as Reeve's.
+    if inherited::has_layer(data_dir) && store.get().topology.claim.is_none() {
+        store.update(|saved| saved.is_undecided = true).await?;
     }
     let saved = store.get();
     // This agent may have joined under an earlier release, which did not save a role. So ask the registry once. If

@@ -5,6 +5,7 @@ use reeve_domain::values::Name;
 use reeve_proto::v1::{self, ReplicationPhase};
 use serde::{Deserialize, Serialize};
 
+use crate::installation::inherited::Claim;
 use crate::members::SLOT_PREFIX;
 
 /// The networks over which members reach each other, in order of preference. If a member has no endpoint in either
@@ -43,6 +44,9 @@ pub(super) struct Topology {
     /// The epoch of the last forced failover; 0 if there was none.
     #[serde(default)]
     pub forced_epoch: u64,
+    /// Set if the group's server was taken over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +96,7 @@ impl Topology {
         if quorum.acks == 0 && !quorum.standbys.is_empty() {
             return Err("the quorum lists standbys, but requires no acknowledgement".to_owned());
         }
+        let claim = Claim { cluster_id: wire.shared_cluster_id, group: wire.group };
         let others = wire.members.iter().filter(|member| member.name != own);
         Ok(Topology {
             epoch: wire.epoch,
@@ -113,6 +118,7 @@ impl Topology {
             has_new_streams: wire.has_new_streams,
             keep_data: wire.keep_data,
             forced_epoch: wire.forced_epoch,
+            claim: (!claim.cluster_id.is_empty()).then_some(claim),
         })
     }
 

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use reeve_database::Error;
-use reeve_database::identifiers::tenant_of;
 use reeve_domain::TenantId;
 use reeve_domain::group::replication::unlogged::{NAMED_MAX, Scan};
 use sqlx::Connection;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::member::Member;
+use crate::installation::tablespaces::database_folders;
 use crate::installation::unlogged::{init_forks_in, main_fork};
 
 const PERIOD: Duration = Duration::from_millis(250);
@@ -71,9 +71,10 @@ impl Member {
     }
 
     async fn scan_unlogged(&self, folders: &mut Folders, answers: &mut Answers) -> Result<Scan, Error> {
-        let (base, known) = (self.host.settings().data_dir.join("base"), std::mem::take(folders));
-        let update =
-            move || known.update(&base).map(|folders| (folders.with_rows(), folders.sequences(), folders));
+        let (data_dir, known) = (self.host.settings().data_dir.clone(), std::mem::take(folders));
+        let update = move || {
+            known.update(&data_dir).map(|folders| (folders.with_rows(), folders.sequences(), folders))
+        };
         let (mut with_rows, sequences, updated) = spawn_blocking(update).await.map_err(io::Error::from)??;
         *folders = updated;
         let mut earlier = std::mem::take(answers);
@@ -98,7 +99,9 @@ impl Member {
             names = sqlx::query_scalar(NAMES).bind(with_rows).fetch_all(self.host.server()).await?;
         }
         // The database that a move or a restore is loading counts for its tenant too.
-        let mut tenants: Vec<TenantId> = names.iter().filter_map(|name| tenant_of(name)).collect();
+        let mut tenants: Vec<TenantId> =
+            names.iter().filter_map(|name| self.host.server().tenant_of_database(name)).collect();
+        tenants.sort();
         tenants.dedup();
         let tenant_count = tenants.len() as u32;
         tenants.truncate(NAMED_MAX);
@@ -115,7 +118,7 @@ impl Member {
     async fn ask_about_sequences(&self, oid: i64, files: usize) -> Result<(bool, bool), Error> {
         let server = self.host.server();
         let name: Option<String> = sqlx::query_scalar(OPEN_DATABASE).bind(oid).fetch_optional(server).await?;
-        let Some(name) = name.filter(|name| TenantId::parse(name).is_ok()) else {
+        let Some(name) = name.filter(|name| server.tenant_served_from(name).is_some()) else {
             return Ok((false, false));
         };
         let mut session = server.control(&name).await?;
@@ -127,18 +130,20 @@ impl Member {
 }
 
 impl Folders {
-    fn update(mut self, base: &Path) -> io::Result<Folders> {
+    fn update(mut self, data_dir: &Path) -> io::Result<Folders> {
         let mut updated = Folders::default();
-        for folder in fs::read_dir(base)? {
-            let folder = folder?;
-            let Ok(oid) = folder.file_name().to_string_lossy().parse::<i64>() else {
-                continue;
-            };
-            let modified = folder.metadata().and_then(|found| found.modified()).ok();
+        for (oid, folders) in database_folders(data_dir)? {
+            let times =
+                folders.iter().map(|folder| fs::metadata(folder).and_then(|found| found.modified()).ok());
+            let modified = times.collect::<Option<Vec<_>>>().and_then(|times| times.into_iter().max());
             let modified = modified.filter(|at| at.elapsed().is_ok_and(|age| age > SETTLED_AFTER));
             let forks = match self.0.remove(&oid) {
                 Some((listed, forks)) if listed.is_some() && listed == modified => forks,
-                _ => init_forks_in(&folder.path())?,
+                _ => folders
+                    .iter()
+                    .map(|folder| init_forks_in(folder))
+                    .collect::<io::Result<Vec<_>>>()?
+                    .concat(),
             };
             updated.0.insert(oid, (modified, forks));
         }
@@ -175,9 +180,9 @@ mod tests {
 
     #[test]
     fn only_the_pages_of_an_unlogged_table_count_as_rows() {
-        let base = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: usize| {
-            let path = base.path().join(name);
+            let path = data_dir.path().join("base").join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, vec![0; bytes]).unwrap();
         };
@@ -187,11 +192,11 @@ mod tests {
         {
             write(name, bytes);
         }
-        let folders = Folders::default().update(base.path()).unwrap();
+        let folders = Folders::default().update(data_dir.path()).unwrap();
         assert!(folders.with_rows().is_empty());
         for (name, bytes) in [("3/7", 8), ("1/8", 8), ("1/8_init", 0)] {
             write(name, bytes);
         }
-        assert_eq!(folders.update(base.path()).unwrap().with_rows(), [1, 3]);
+        assert_eq!(folders.update(data_dir.path()).unwrap().with_rows(), [1, 3]);
     }
 }

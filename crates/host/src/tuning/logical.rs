@@ -1,8 +1,8 @@
 //! Decides whether PostgreSQL runs with `wal_level = logical`. Also makes sure that PostgreSQL can still start after
 //! the level is lowered.
 //!
-//! An instance that this release creates always uses `logical`. An instance from an earlier release uses `logical`
-//! while its group has change streams, or once an operator has set `wal_level`.
+//! An instance that this release creates or takes over always uses `logical`. An instance from an earlier release uses
+//! `logical` while its group has change streams, or once an operator has set `wal_level`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -53,8 +53,12 @@ impl Tuning {
     /// Whether postgresql.conf has the settings for logical decoding. PostgreSQL may not have restarted since.
     pub(crate) fn wants_logical_wal(&self) -> bool {
         self.has_streams()
-            || self.installation.settings().data_dir.join(MARKER).exists()
+            || self.is_always_logical()
             || self.stored.lock().values().contains_key("wal_level")
+    }
+
+    fn is_always_logical(&self) -> bool {
+        self.installation.is_taken_over() || self.installation.settings().data_dir.join(MARKER).exists()
     }
 
     /// Makes the instance in this directory, and every later copy of it, always run with `wal_level = logical`.
@@ -66,14 +70,20 @@ impl Tuning {
     /// override earlier ones.
     pub(crate) fn tuned_values(&self) -> Values {
         let mut values = self.values();
+        let at_least = |name: &str, needed: String| larger(needed, self.installation.inherited(name));
         if self.wants_logical_wal() {
-            values.extend(settings());
+            for (name, needed) in settings() {
+                let value = at_least(&name, needed);
+                values.insert(name, value);
+            }
         }
         // Enlarge the lock table only if the instance has the marker file. An instance from an earlier release has no
         // marker and keeps PostgreSQL's default size, because changing the size would need a restart.
-        if self.installation.settings().data_dir.join(MARKER).exists() {
-            let locks = values.entry("max_locks_per_transaction".to_owned());
-            locks.or_insert_with(|| LOCKS_PER_TRANSACTION.to_string());
+        if self.is_always_logical() {
+            let name = "max_locks_per_transaction";
+            values
+                .entry(name.to_owned())
+                .or_insert_with(|| at_least(name, LOCKS_PER_TRANSACTION.to_string()));
         }
         values
     }
@@ -104,6 +114,12 @@ pub(crate) fn settings() -> Vec<(String, String)> {
     ]
 }
 
+/// The limit that Reeve needs, unless a taken-over server already had a larger one.
+fn larger(needed: String, inherited: Option<String>) -> String {
+    let number = |text: &str| text.trim().parse::<u64>().ok();
+    inherited.filter(|inherited| number(inherited) > number(&needed)).unwrap_or(needed)
+}
+
 fn logical_slots(folder: &Path) -> Vec<String> {
     let is_logical = |name: &String| {
         let state = fs::read(folder.join(name).join("state")).unwrap_or_default();
@@ -118,6 +134,13 @@ fn logical_slots(folder: &Path) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_inherited_limit_is_never_lowered() {
+        for (inherited, expected) in [(None, "256"), (Some("64"), "256"), (Some("1024"), "1024")] {
+            assert_eq!(larger("256".to_owned(), inherited.map(str::to_owned)), expected);
+        }
+    }
 
     #[test]
     fn only_complete_slots_with_a_database_are_logical() {

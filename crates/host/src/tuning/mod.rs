@@ -50,6 +50,10 @@ impl Tuning {
             given => given,
         };
         let mut defaults = memory::defaults(memory_mb, settings.max_connections);
+        if installation.is_taken_over() {
+            // The server keeps its own sizes.
+            defaults.clear();
+        }
         // A pod can map its node's huge pages without having requested any. PostgreSQL then dies with a bus error.
         if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
             defaults.insert("huge_pages".to_owned(), "off".to_owned());
@@ -133,7 +137,8 @@ impl Tuning {
 
     /// The settings that must be raised for this instance to run as a standby.
     pub(crate) fn limits_to_raise(&self, control: &ControlFile) -> Vec<RaisedLimit> {
-        let mut values = self.tuned_values();
+        let mut values = self.installation.layer().map(|layer| layer.settings.clone()).unwrap_or_default();
+        values.extend(self.tuned_values());
         let connections = self.installation.settings.max_connections.to_string();
         values.entry("max_connections".to_owned()).or_insert(connections);
         values.extend(self.installation.altered_settings());

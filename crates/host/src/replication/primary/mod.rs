@@ -303,6 +303,7 @@ impl Member {
         self.status.send_modify(|status| status.is_open = true);
         self.persist("open", async || {
             self.store.update(|saved| saved.stage = Stage::Open).await?;
+            self.host.refresh_adopted().await?;
             self.host.desired_logins().adopt(self.host.server(), self.host.hba()).await?;
             standbys::create_role(self.host.server(), &self.host.settings().standbys).await
         })

@@ -130,6 +130,15 @@ impl Session {
         Ok(History::parse(timeline, &String::from_utf8_lossy(&bytes))?)
     }
 
+    /// The OID and the folder of each tablespace outside the data directory.
+    pub(super) async fn tablespaces(&mut self) -> Result<Vec<(i64, String)>, Error> {
+        let query = sqlx::query_as(
+            "SELECT oid::int8, pg_tablespace_location(oid) FROM pg_tablespace \
+             WHERE pg_tablespace_location(oid) LIKE '/%'",
+        );
+        self.upstream.ask(query.fetch_all(&mut self.connection)).await
+    }
+
     /// Whether the primary has removed the WAL at this position.
     pub(super) async fn has_removed(&mut self, lsn: u64) -> Result<bool, Error> {
         let query = sqlx::query_scalar("SELECT pg_ls_dir('pg_wal', false, false)");

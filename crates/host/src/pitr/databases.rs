@@ -9,7 +9,6 @@ use reeve_database::online::closing;
 use reeve_database::progress::Progress;
 use reeve_database::provision::{CANARY, READY, slugs};
 use reeve_database::server::connect;
-use reeve_database::tenant::shadow_id;
 use reeve_database::{Error, Server};
 use reeve_proto::v1::{ArchiveListed, PointInTime, step_report};
 use reeve_storage::backup::clock;
@@ -20,18 +19,18 @@ use super::Pitr;
 use crate::outcome::{Outcome, Proof, StepResult};
 
 /// Lists the tenant ids that appear in the names of roles and databases, except the id `$1`. Each row also shows
-/// whether the tenant's main database exists.
+/// whether the tenant's main database exists. An adopted database counts by its tenant's id.
 const TENANTS: &str = "SELECT left(name, 14), bool_or(is_own) FROM ( \
-        SELECT datname::text, length(datname) = 14 FROM pg_database \
-        UNION ALL SELECT rolname::text, false FROM pg_roles) AS named (name, is_own) \
+        SELECT known_as::text, length(known_as) = 14 FROM {databases} d WHERE (d.oid IN {our_databases}) IS TRUE \
+        UNION ALL SELECT rolname::text, false FROM pg_roles WHERE (oid IN {our_roles}) IS TRUE) AS named (name, is_own) \
     WHERE name ~ '^t_[0-9a-f]{12}(_|$)' AND left(name, 14) <> $1 GROUP BY 1 ORDER BY 1";
 
-/// Lists the databases in `$1`. Each row shows whether the database was completed and can be opened, and whether one
+/// Lists the databases of the tenants in `$1`. Each row shows whether the database was completed and can be opened, and whether one
 /// of its tenant's roles has a mark of a move.
-const CONDITIONS: &str = "SELECT datname::text, \
+const CONDITIONS: &str = "SELECT known_as::text, \
         shobj_description(oid, 'pg_database') IS NOT DISTINCT FROM $2 AND datconnlimit <> -2, \
-        datname::text IN (SELECT left(rolname, 14) FROM pg_roles WHERE shobj_description(oid, 'pg_authid') = ANY ($3)) \
-    FROM pg_database WHERE datname::text = ANY ($1)";
+        known_as::text IN (SELECT left(rolname, 14) FROM pg_roles WHERE shobj_description(oid, 'pg_authid') = ANY ($3)) \
+    FROM {databases} d WHERE known_as::text = ANY ($1)";
 
 /// The tenants on a server.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,15 +65,21 @@ impl Pitr {
 /// Finds the listed databases that are empty or departing.
 async fn survey(server: &Server, listed: &mut ArchiveListed, progress: &Progress) -> Result<(), Error> {
     let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
-    let query = sqlx::query_as(CONDITIONS).bind(&listed.databases).bind(READY).bind([FROZEN, closing::MARK]);
+    let query = sqlx::query_as(server.fill(CONDITIONS))
+        .bind(&listed.databases)
+        .bind(READY)
+        .bind([FROZEN, closing::MARK]);
     let conditions: Vec<(String, bool, bool)> = query.fetch_all(&mut session).await?;
     session.close().await?;
     progress.begin("reading the databases' schema versions", conditions.len() as u64, "databases");
     for (name, is_ready, is_departing) in conditions {
+        let database = server.database_of(&name);
         // A database that cannot be read counts as complete. Its recovery then fails and says why, instead of silently
         // using an older backup.
         if !is_ready
-            || reeve_database::backup::schema_of(server, &name).await.is_ok_and(|(version, _)| version == 0)
+            || reeve_database::backup::schema_of(server, &database)
+                .await
+                .is_ok_and(|(version, _)| version == 0)
         {
             listed.empty.push(name);
         } else if is_departing {
@@ -88,12 +93,15 @@ async fn survey(server: &Server, listed: &mut ArchiveListed, progress: &Progress
 impl Tenants {
     pub(super) async fn of(server: &Server) -> Result<Tenants, Error> {
         let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
-        let query = sqlx::query_as(TENANTS).bind(shadow_id().to_string());
+        let query = sqlx::query_as(server.fill(TENANTS)).bind(server.shadow_id().to_string());
         let found: Vec<(String, bool)> = query.fetch_all(&mut session).await?;
         let mut tenants = Tenants::from_rows(found);
-        match slugs::all(&mut session).await {
-            Ok(recorded) => tenants.slugs = recorded,
-            Err(error) => warn!(%error, "cannot read the tenants' slugs"),
+        // On a shared server, the database `postgres` is not Reeve's, and holds no slugs.
+        if !server.is_shared() {
+            match slugs::all(&mut session).await {
+                Ok(recorded) => tenants.slugs = recorded,
+                Err(error) => warn!(%error, "cannot read the tenants' slugs"),
+            }
         }
         tenants.slugs.retain(|id, _| tenants.databases.contains(id));
         session.close().await?;

@@ -27,6 +27,7 @@ mod scratch;
 mod server;
 pub(crate) mod shutdown;
 mod store_check;
+mod tablespaces;
 mod verify;
 mod wal;
 mod writer;

@@ -39,14 +39,15 @@ impl Pitr {
                 Err(_) => progress.begin(WAITING_NOTE, 0, ""),
             }
         };
-        let (host, database) = (&self.host, login.database.as_str());
-        let mut recovered = self.recover(point, database, progress).await?;
+        let host = &self.host;
+        let mut recovered = self.recover(point, login.database.as_str(), progress).await?;
+        let database = recovered.server.database(&login.database);
         // The server is about to be changed, so no restore may reuse it.
         recovered.slot.complete = None;
         progress.begin("creating the login", 0, "");
-        Box::pin(limits::reopen(&recovered.server, tenant, database)).await?;
+        Box::pin(limits::reopen(&recovered.server, tenant, &database)).await?;
         let path = scratch::data_dir(host).join("pg_hba.conf");
-        let rules = std::fs::read_to_string(&path)? + &login.hba_rule();
+        let rules = std::fs::read_to_string(&path)? + &login.hba_rule(&recovered.server);
         host.installation().write_owned(&path, rules.as_bytes())?;
         let warnings = Box::pin(login.admit(&recovered.server, host.server())).await?;
         recovered.reached.warnings.extend(warnings);

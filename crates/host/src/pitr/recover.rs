@@ -13,6 +13,7 @@ use reeve_database::progress::Progress;
 use reeve_database::provision::CANARY;
 use reeve_database::server::connect;
 use reeve_database::{Error, Server};
+use reeve_domain::TenantId;
 use reeve_domain::backup::wal_archive::bases;
 use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_proto::v1::{
@@ -48,6 +49,7 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)
 
 /// A scratch server that holds the recovered database. The server is removed after this value is dropped.
 pub struct Recovered {
+    /// Knows the marks and the adopted databases of the restored server, which may differ from the live server's.
     pub server: Server,
     pub reached: Reached,
     pub slot: OwnedMutexGuard<Slot>,
@@ -68,6 +70,39 @@ impl Drop for Recovered {
     }
 }
 
+/// The database that a recovery is for.
+struct Wanted {
+    /// `None` for the canary.
+    tenant: Option<TenantId>,
+    /// The names that the database may have in the archive. An adopted database is not named after its tenant.
+    names: Vec<String>,
+}
+
+impl Wanted {
+    /// `database` is the canary, a tenant's id, or the name of a tenant's database on the live server.
+    fn new(live: &Server, database: &str, point: &PointInTime) -> Wanted {
+        let tenant = live.tenant_of_database(database);
+        let mut names = vec![database.to_owned(), point.adopted_database.clone()];
+        names.extend(tenant.iter().flat_map(|tenant| [tenant.to_string(), live.database(tenant)]));
+        Wanted { tenant, names }
+    }
+
+    /// Whether to restore this database of a base backup.
+    ///
+    /// Restores and moves load data into a side database, and then rename it to the tenant's database. The rename may
+    /// have happened after the backup, so side databases are included. The canary is included only to keep the list
+    /// from being empty, which would restore all databases.
+    fn includes(&self, database: &str) -> bool {
+        self.names.iter().any(|name| name == database)
+            || self.tenant.as_ref().is_some_and(|tenant| database.starts_with(tenant.as_str()))
+            || database.starts_with(CANARY)
+    }
+
+    fn name_on(&self, server: &Server) -> String {
+        self.tenant.as_ref().map_or_else(|| server.canary().to_owned(), |tenant| server.database(tenant))
+    }
+}
+
 struct Recovery<'a> {
     host: &'a Host,
     api: &'a Api,
@@ -75,7 +110,7 @@ struct Recovery<'a> {
     pgbackrest: PgBackRest,
     /// The database to recover. With `None`, the entire server is recovered, and other steps cannot reuse the scratch
     /// server.
-    database: Option<&'a str>,
+    database: Option<&'a Wanted>,
     target: Option<Timestamp>,
     /// Whether to restore to the end of the archive if the archive ends before the target.
     or_end: bool,
@@ -112,14 +147,11 @@ impl Pitr {
             time.ok_or_else(|| Error::permanent("BAD_ORDER", "the recovery target time is not valid"))
         });
         let target = target.transpose()?;
-        // Replay would create a tablespace at its original path, where this server's own files are.
-        if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?.next().is_some() {
-            return Err(unsupported("this server has a tablespace, which a scratch server could overwrite"));
-        }
+        let mut wanted = database.map(|database| Wanted::new(host.server(), database, point));
         let mut slot = self.wait_for_slot(progress).await;
         let mut sources = Sources::new(self.repository(point).await?);
         slot.occupy();
-        let mut reached = loop {
+        let (server, mut reached) = loop {
             let recovering = async {
                 let repository = sources.current()?;
                 let recovery = Recovery {
@@ -127,7 +159,7 @@ impl Pitr {
                     api: &self.api,
                     repository,
                     pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
-                    database,
+                    database: wanted.as_ref(),
                     target,
                     or_end: point.or_end,
                     is_own: wal::is_archiving(host, &name_of(repository)),
@@ -142,7 +174,15 @@ impl Pitr {
                 error = watch_disk(host) => Err(error),
             };
             match recovered.inspect_err(|_| self.is_listing_due.store(true, Ordering::Relaxed)) {
-                Ok(reached) => break reached,
+                Ok((server, reached)) => {
+                    let Some(wanted) = &mut wanted else { break (server, reached) };
+                    let name = wanted.name_on(&server);
+                    if wanted.includes(&name) {
+                        break (server, reached);
+                    }
+                    // Only the restored server still knows the adopted name, so its files may have been left out.
+                    wanted.names.push(name);
+                }
                 Err(error) => {
                     sources.note_end(host, &error).await;
                     sources.fall_back(error)?;
@@ -150,7 +190,7 @@ impl Pitr {
             }
         };
         reached.warnings.extend(sources.warning());
-        Ok(Recovered { server: scratch::server(host), reached, slot })
+        Ok(Recovered { server, reached, slot })
     }
 
     pub(super) async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
@@ -179,7 +219,7 @@ impl Pitr {
 }
 
 impl Recovery<'_> {
-    async fn run(&self, slot: &mut Slot) -> Result<Reached, Error> {
+    async fn run(&self, slot: &mut Slot) -> Result<(Server, Reached), Error> {
         if !self.is_own {
             return self.recover(slot, None).await;
         }
@@ -187,15 +227,15 @@ impl Recovery<'_> {
             return self.recover(slot, Some(mark)).await;
         }
         // Archiving is stalled, but the WAL that is already archived may reach the target.
-        let mut reached = self.recover(slot, None).await.map_err(|error| error.of(STALLED))?;
+        let (server, mut reached) = self.recover(slot, None).await.map_err(|error| error.of(STALLED))?;
         if self.target.is_none() {
             reached.warnings.push(format!("{STALLED}, so the newest commits may be missing"));
         }
-        Ok(reached)
+        Ok((server, reached))
     }
 
     /// `mark` is the commit that this server has just archived, if any.
-    async fn recover(&self, slot: &mut Slot, mark: Option<Mark>) -> Result<Reached, Error> {
+    async fn recover(&self, slot: &mut Slot, mark: Option<Mark>) -> Result<(Server, Reached), Error> {
         self.progress.begin("reading the WAL archive", 0, "");
         let repository = name_of(self.repository);
         let listing = match mark {
@@ -248,18 +288,24 @@ impl Recovery<'_> {
         if let Some(gap) = gap {
             return Err(self.cut_short(&listing, run, &gap, slot.last_commit).await);
         }
-        let mut session = connect(&scratch::server(self.host).bulk_options("ctl_agent", "postgres")).await?;
-        let exists: bool = sqlx::query_scalar(EXISTS).bind(self.database).fetch_one(&mut session).await?;
-        if !exists && self.database.is_some() {
-            return Err(match self.target {
-                Some(_) => Error::permanent(
-                    "RECOVERY_FAILED",
-                    "the tenant had no database on this group at that time",
-                ),
-                None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database for this tenant"),
-            });
+        let server = scratch::server(self.host).as_found().await?;
+        if let Some(wanted) = self.database {
+            let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
+            let exists: bool =
+                sqlx::query_scalar(EXISTS).bind(wanted.name_on(&server)).fetch_one(&mut session).await?;
+            if !exists {
+                return Err(match self.target {
+                    Some(_) => Error::permanent(
+                        "RECOVERY_FAILED",
+                        "the tenant had no database on this group at that time",
+                    ),
+                    None => {
+                        Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database for this tenant")
+                    }
+                });
+            }
         }
-        Ok(Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings })
+        Ok((server, Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings }))
     }
 
     /// The original's last segment, if the copy's run ends before it. The copy's end is then not the archive's end.
@@ -414,14 +460,11 @@ impl Recovery<'_> {
         stop: Stop,
     ) -> Result<(), Error> {
         let mut only = Vec::new();
-        if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
+        if let Some(wanted) = self.database.filter(|_| self.target.is_some() || self.is_own) {
             // Listing the databases fails if, for example, the backup's manifest is damaged. All databases are then
             // restored, and the exit code of the restore shows whether the backup is damaged.
             only = self.pgbackrest.databases(base).await.unwrap_or_default();
-            // Restores and moves load data into a side database, and then rename it to the tenant's database. The
-            // rename may have happened after the backup, so match by prefix to include side databases. The canary
-            // database is included only to keep the list from being empty, which would restore all databases.
-            only.retain(|name| name.starts_with(database) || name == CANARY);
+            only.retain(|name| wanted.includes(name));
         }
         loop {
             slot.stop(self.host).await?;
@@ -609,6 +652,21 @@ pub(super) async fn watch_disk(host: &Host) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_includes_the_adopted_database_and_the_side_databases_but_no_similar_name() {
+        let wanted =
+            Wanted { tenant: TenantId::parse("t_0123456789ab").ok(), names: vec!["shop1".to_owned()] };
+        for (database, expected) in [
+            ("shop1", true),
+            ("t_0123456789ab_new_0123456789abcdef", true),
+            ("ctl_canary_0a1b2c3d", true),
+            ("shop10", false),
+            ("t_ba9876543210", false),
+        ] {
+            assert_eq!(wanted.includes(database), expected, "{database}");
+        }
+    }
 
     #[test]
     fn a_time_is_suggested_only_if_a_replay_can_stop_there() {

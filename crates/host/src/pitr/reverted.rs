@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::pgbackrest::PgBackRest;
 use super::replace::{replace_data_dir, start_replaced};
-use super::{Pitr, archive_error, scratch, unsupported, wal};
+use super::{Pitr, archive_error, scratch, tablespaces, unsupported, wal};
 use crate::config_files::archive_command::{HOLD_FILE, folder};
 use crate::handle::Host;
 
@@ -132,10 +132,15 @@ impl Pitr {
     /// The archive cannot be replayed onto the server itself, because PostgreSQL wrote new WAL when it started.
     pub(crate) async fn replay_own_archive(&self, archive: WalArchiveRef, own: Lsn) -> Result<(), Error> {
         let (host, progress) = (&self.host, Progress::default());
+        if tablespaces::exist_in(&host.settings().data_dir)? {
+            return Err(unsupported(
+                "this server has a tablespace, so it cannot be replaced by a restored server",
+            ));
+        }
         let point = PointInTime { archive: Some(archive), ..PointInTime::default() };
         let mut recovered = self.recover_databases(&point, None, Some(CHOICES), &progress).await?;
         let restored = scratch::data_dir(host);
-        if fs::read_dir(restored.join("pg_tblspc"))?.next().is_some() {
+        if tablespaces::exist_in(&restored)? {
             return Err(unsupported("the archived server has a tablespace"));
         }
         if recovered.slot.replayed_lsn < own.0 {

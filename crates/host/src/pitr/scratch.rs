@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::pgbackrest::summary;
+use super::{tablespaces, unsupported};
 use crate::config_files::archive_command::shell_command;
 use crate::guard;
 use crate::handle::Host;
@@ -99,12 +100,17 @@ pub(super) fn data_dir(host: &Host) -> PathBuf {
     folder(host).join("data")
 }
 
+fn log_file(host: &Host) -> PathBuf {
+    folder(host).join("postgres.log")
+}
+
 /// The socket's directory. It is outside the scratch folder, whose path may be too long for a socket.
 fn socket_dir(host: &Host) -> PathBuf {
     let live = host.settings();
     live.socket_dir.join(format!("pitr-{}", live.port))
 }
 
+/// A handle that still has the live server's marks and adopted names. See [`Server::as_found`].
 pub(super) fn server(host: &Host) -> Server {
     host.server().copy_at(Transport::Socket(socket_dir(host)), PORT)
 }
@@ -148,6 +154,7 @@ impl Slot {
         guard::kill_postgres(&data_dir(host)).await?;
         remove(&socket_dir(host)).await?;
         remove(&folder(host).join("tablespaces")).await?;
+        tablespaces::allow_new(&data_dir(host))?;
         remove(&data_dir(host)).await
     }
 
@@ -197,7 +204,17 @@ impl Slot {
         progress: &Progress,
     ) -> Result<(), Failure> {
         configure(host, timeline, stop).map_err(Failure::Other)?;
-        self.start(host, progress).await?;
+        let (restored, failed) = (data_dir(host), |error: io::Error| Failure::Other(error.into()));
+        tablespaces::forbid_new(&restored).map_err(failed)?;
+        let replayed = self.start(host, progress).await;
+        tablespaces::allow_new(&restored).map_err(failed)?;
+        match tablespaces::stopped_at(&tail(&log_file(host)).unwrap_or_default()) {
+            Some(location) if replayed.is_err() => {
+                check_unused(host, &location).map_err(Failure::Other)?;
+                self.start(host, progress).await?;
+            }
+            _ => replayed?,
+        }
         self.checkpoint_and_crash(host, progress).await.map_err(Failure::Other)?;
         self.start(host, progress).await
     }
@@ -224,7 +241,7 @@ impl Slot {
 
     /// Waits until the server accepts sessions.
     async fn start(&mut self, host: &Host, progress: &Progress) -> Result<(), Failure> {
-        let log = folder(host).join("postgres.log");
+        let log = log_file(host);
         self.spawn(host, &log).map_err(Failure::Other)?;
         let mut log_bytes = 0;
         while self.is_running() {
@@ -251,6 +268,19 @@ impl Slot {
         self.process = Some((child, input));
         Ok(())
     }
+}
+
+/// Fails unless replay may create the tablespace at `location`, and any later one.
+fn check_unused(host: &Host, location: &Path) -> Result<(), Error> {
+    if !tablespaces::is_in_use(location) && !tablespaces::exist_in(&host.settings().data_dir)? {
+        return Ok(());
+    }
+    Err(unsupported(format!(
+        "the tablespace in {} was created after the base backup, so replay could overwrite a running server's \
+         files; choose a time before its creation or after the next base backup, which `reeve backup base create` \
+         takes now, or restore a backup",
+        location.display()
+    )))
 }
 
 /// Replaces every configuration file that came with the backup.

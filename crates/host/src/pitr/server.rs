@@ -17,6 +17,7 @@ use reeve_database::server::connect;
 use reeve_database::tenant::shadow_id;
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
+use reeve_domain::takeover::INHERITED_DIR;
 use reeve_proto::v1::{RestoreServer, ServerReplaced, step_report};
 use reeve_storage::backup::clock;
 use reeve_storage::files::rename;
@@ -28,7 +29,7 @@ use tracing::warn;
 use super::databases::Tenants;
 use super::recover::Reached;
 use super::replace::{replace_data_dir, start_replaced};
-use super::{Pitr, scratch, unsupported, wal};
+use super::{Pitr, scratch, tablespaces, unsupported, wal};
 use crate::handle::Host;
 use crate::mode::Mode;
 use crate::outcome::{Outcome, Proof, StepResult};
@@ -74,7 +75,11 @@ impl Pitr {
         let point = order.point_in_time.clone().unwrap_or_default();
         let mut recovered = self.recover_databases(&point, None, None, progress).await?;
         let data_dir = scratch::data_dir(host);
-        if std::fs::read_dir(data_dir.join("pg_tblspc"))?.next().is_some() {
+        // Its other databases and its old rules would come along, onto a server that Reeve takes to be its own.
+        if recovered.server.is_shared() || data_dir.join(INHERITED_DIR).exists() {
+            return Err(unsupported("the lost server was taken over; recover it with --logical"));
+        }
+        if tablespaces::exist_in(&data_dir)? {
             return Err(unsupported("the lost server has a tablespace; recover it with --logical"));
         }
         progress.begin("removing unneeded databases and roles", 0, "");
@@ -181,12 +186,13 @@ fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     Some(Reached { time: lines.next()?.parse().ok()?, warnings: lines.map(str::to_owned).collect() })
 }
 
-/// Refuses to replace a server that has data or a standby. The agent makes this check, because the registry does not
-/// know about databases that an operator created.
+/// Refuses to replace a server that has data or a standby, or was taken over. The agent makes this check, because the
+/// registry does not know about databases that an operator created.
 pub(super) async fn check_replaceable(host: &Host) -> Result<(), Error> {
     let query = sqlx::query_scalar(DATABASES_WITH_DATA).bind(CANARY);
     let databases: Vec<String> = query.bind(shadow_id().to_string()).fetch_all(host.server()).await?;
     let why = match databases.first() {
+        _ if host.installation().is_taken_over() => "was taken over".to_owned(),
         Some(name) => format!("has the database {name}"),
         None if host.members().has_standbys() => "has a standby".to_owned(),
         None => return Ok(()),

@@ -4,12 +4,13 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use reeve_database::Error;
 use reeve_database::server::settings::SessionSettings;
+use reeve_domain::takeover::FORMER_DIR;
 use reeve_proto::v1::MemberRole;
 use reeve_storage::files::rename;
 use rustix::process::{Pid, Signal, kill_process};
@@ -27,6 +28,8 @@ const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
 /// If a data directory cannot be rewound, it is moved to this subfolder of the work folder when a clone replaces it.
 const KEPT: &str = "before-clone";
+/// The subfolder of the work folder for the tablespaces of clones. Each clone has a folder of its own there.
+const TABLESPACES: &str = "tablespaces";
 /// The `application_name` of `pg_basebackup` and `pg_rewind`. It is not a valid member name, so the primary does not
 /// mistake these tools for a standby.
 const APPLICATION: &str = "reeve rebuild";
@@ -56,7 +59,8 @@ impl Member {
     }
 
     /// Replaces the data directory with a new clone. `is_requested` means that an operator asked for the clone.
-    /// With `keeps_former`, the former data directory is kept if the disk has room.
+    /// With `keeps_former`, the former data directory is kept if the disk has room. So it is on the machine where the
+    /// server was taken over, because the directory may hold an operator's files.
     pub(super) async fn clone_from(
         &self,
         upstream: &Upstream,
@@ -67,11 +71,14 @@ impl Member {
             (self.host.installation().work_folder(), self.host.installation().real_data_dir());
         let (clone, replaced) = (work.join("clone"), work.join("replaced"));
         self.host.installation().inspect_data_dir()?;
+        let keeps_former = keeps_former || work.join(FORMER_DIR).exists();
+        let tablespaces = upstream.clone().connect().await?.tablespaces().await?;
         let before = self.store.get();
         self.begin_rebuild(MemberRole::Cloning).await?;
         remove_folder(&clone).await?;
+        remove_unused_tablespaces(&work, &data_dir).await?;
         failpoint::at("clone", false, Failpoint::Before).await;
-        let arguments = [
+        let mut arguments = vec![
             format!("--dbname={}", conninfo(upstream)),
             format!("--slot={}", slot_name(&self.name)),
             "--wal-method=stream".to_owned(),
@@ -79,6 +86,9 @@ impl Member {
             "--no-manifest".to_owned(),
             "--no-sync".to_owned(),
         ];
+        let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ").to_string();
+        let spare = std::path::absolute(work.join(TABLESPACES).join(now))?;
+        arguments.extend(tablespaces.iter().filter_map(|(oid, folder)| mapping(*oid, folder, &spare)));
         let copied = self.run_tool("pg_basebackup", self.clone_target(), &arguments).await;
         let is_source_damaged =
             copied.as_ref().is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
@@ -96,7 +106,7 @@ impl Member {
             self.set_role(MemberRole::Stopped);
         }
         copied.map(drop).and(allowed)?;
-        sync_file_system(&clone)?;
+        sync_with_tablespaces(&clone)?;
         failpoint::at("clone", false, Failpoint::After).await;
 
         remove_folder(&replaced).await?;
@@ -118,18 +128,11 @@ impl Member {
         }
         self.finish_rebuild(Data::Intact, &own_settings).await?;
         info!("the clone is complete");
-        if !keeps_former || !replaced.exists() {
-            return remove_folder(&replaced).await;
+        if keeps_former && replaced.exists() {
+            keep_if_room(&replaced, &work).await?;
         }
-        let kept = work.join(KEPT);
-        remove_folder(&kept).await?;
-        if !has_room(&work) {
-            warn!("the former data directory is deleted, because less than a quarter of the disk is free");
-            return remove_folder(&replaced).await;
-        }
-        rename(&replaced, &kept)?;
-        warn!(folder = %kept.display(), "the former data directory is kept; delete it once it is not needed");
-        Ok(())
+        remove_folder(&replaced).await?;
+        remove_unused_tablespaces(&work, &data_dir).await
     }
 
     pub(super) async fn rewind_from(&self, upstream: &Upstream) -> Result<(), Error> {
@@ -151,7 +154,7 @@ impl Member {
         let data_dir = &self.host.settings().data_dir;
         // The WAL may be on another disk.
         sync_file_system(&data_dir.join("pg_wal"))?;
-        sync_file_system(data_dir)?;
+        sync_with_tablespaces(data_dir)?;
         failpoint::at("rewind", false, Failpoint::After).await;
         if output.contains("no rewind required") {
             return Err(Error::retry("REWIND", "pg_rewind did not find the divergence"));
@@ -287,6 +290,69 @@ fn conninfo(upstream: &Upstream) -> String {
     format!("{address} keepalives_count=55 tcp_user_timeout=60000 options='{options}'")
 }
 
+/// The argument that makes `pg_basebackup` put a tablespace below `spare`. There is none if the tablespace's folder on
+/// the primary is an empty folder on this host, which an operator may have given a disk of its own.
+fn mapping(oid: i64, folder: &str, spare: &Path) -> Option<String> {
+    if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none()) {
+        return None;
+    }
+    let escape = |path: &str| path.replace('=', r"\=");
+    Some(format!("--tablespace-mapping={}={}/{oid}", escape(folder), escape(&spare.to_string_lossy())))
+}
+
+/// The folders of a data directory's tablespaces. Any other path has none.
+fn tablespaces_of(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let links = data_dir.join("pg_tblspc");
+    if !links.is_dir() {
+        return Ok(Vec::new());
+    }
+    let mut folders = Vec::new();
+    for link in fs::read_dir(links)? {
+        match fs::canonicalize(link?.path()) {
+            Ok(folder) => folders.push(folder),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(folders)
+}
+
+fn sync_with_tablespaces(data_dir: &Path) -> io::Result<()> {
+    tablespaces_of(data_dir)?.iter().try_for_each(|folder| sync_file_system(folder))?;
+    sync_file_system(data_dir)
+}
+
+/// Removes the clones' tablespaces that neither `data_dir` nor a data directory in the work folder links to.
+async fn remove_unused_tablespaces(work: &Path, data_dir: &Path) -> Result<(), Error> {
+    if !work.join(TABLESPACES).exists() {
+        return Ok(());
+    }
+    let mut used = tablespaces_of(data_dir)?;
+    for entry in fs::read_dir(work)? {
+        used.extend(tablespaces_of(&entry?.path())?);
+    }
+    for entry in fs::read_dir(fs::canonicalize(work.join(TABLESPACES))?)? {
+        let of_clone = entry?.path();
+        if !used.iter().any(|folder| folder.starts_with(&of_clone)) {
+            remove_folder(&of_clone).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Moves the former data directory to [`KEPT`], unless the disk is too full.
+async fn keep_if_room(replaced: &Path, work: &Path) -> Result<(), Error> {
+    let kept = work.join(KEPT);
+    remove_folder(&kept).await?;
+    if has_room(work) {
+        rename(replaced, &kept)?;
+        warn!(folder = %kept.display(), "the former data directory is kept; delete it once it is not needed");
+    } else {
+        warn!("the former data directory is deleted, because less than a quarter of the disk is free");
+    }
+    Ok(())
+}
+
 /// Whether at least a quarter of a folder's disk is free.
 fn has_room(folder: &Path) -> bool {
     rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail >= disk.f_blocks / 4)
@@ -296,5 +362,38 @@ async fn remove_folder(path: &Path) -> Result<(), Error> {
     match tokio::fs::remove_dir_all(path).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_tablespace_keeps_its_path_only_if_that_is_an_empty_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, spare) = (dir.path().to_str().unwrap(), Path::new("/work/1"));
+        assert_eq!(mapping(7, folder, spare), None);
+        fs::create_dir(dir.path().join("PG_15_1")).unwrap();
+        assert_eq!(mapping(7, folder, spare), Some(format!("--tablespace-mapping={folder}=/work/1/7")));
+        assert_eq!(mapping(7, "/no/a=b", spare).unwrap(), r"--tablespace-mapping=/no/a\=b=/work/1/7");
+    }
+
+    #[tokio::test]
+    async fn only_tablespaces_without_a_link_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (work, data_dir) = (dir.path().join("work"), dir.path().join("data"));
+        let tablespace = |clone: &str| work.join(TABLESPACES).join(clone).join("7");
+        for clone in ["live", "kept", "unused"] {
+            fs::create_dir_all(tablespace(clone)).unwrap();
+        }
+        for (owner, clone) in [(data_dir.clone(), "live"), (work.join(KEPT), "kept")] {
+            fs::create_dir_all(owner.join("pg_tblspc")).unwrap();
+            symlink(tablespace(clone), owner.join("pg_tblspc/7")).unwrap();
+        }
+        remove_unused_tablespaces(&work, &data_dir).await.unwrap();
+        assert_eq!(["live", "kept", "unused"].map(|clone| tablespace(clone).exists()), [true, true, false]);
     }
 }

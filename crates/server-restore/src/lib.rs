@@ -7,6 +7,7 @@ mod checks;
 mod error;
 mod replay;
 mod restore;
+mod tablespaces;
 mod target;
 
 pub use error::Error;

@@ -14,10 +14,12 @@ use tokio::process::Child;
 
 use crate::checks;
 use crate::error::{Error, failed, summary};
+use crate::tablespaces::{self, NoNewLinks};
 use crate::target::Target;
 
 /// The role that is used to query a restored server.
 pub const SUPERUSER: &str = "ctl_agent";
+const RECOVERY_LOG: &str = "recovery.log";
 const POLL: Duration = Duration::from_millis(100);
 
 /// PostgreSQL's settings during the replay. Only the user who runs PostgreSQL can connect to its socket. Hot standby
@@ -26,10 +28,14 @@ const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissi
     archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
     huge_pages = off\nlc_messages = 'C'\ntimezone = 'UTC'\n";
 
-/// Selects the time of the last replayed commit, the LSN at which replay ended, and the names of the tenant databases.
+/// Selects the time of the last replayed commit, the LSN at which replay ended, and the names of the tenant
+/// databases. A server that was taken over has a marker role, and there all databases count except PostgreSQL's and
+/// Reeve's own.
 const RESTORED: &str = "SELECT coalesce(to_json(pg_last_xact_replay_timestamp()) #>> '{}', ''), \
     (pg_last_wal_replay_lsn() - '0/0')::int8, \
-    array(SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' ORDER BY 1)";
+    array(SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' \
+        OR EXISTS (SELECT FROM pg_roles WHERE starts_with(rolname, 'ctl_mark_')) AND NOT datistemplate \
+            AND datname !~ '^(postgres$|ctl_canary_|t_[0-9a-f]{12}_)' ORDER BY 1)";
 
 /// The state of a server after replay.
 pub(crate) struct Replayed {
@@ -65,7 +71,7 @@ impl Target {
             let (prefetch, off) = replay::NO_PREFETCH;
             options.extend([format!("--{name}={value}"), format!("--{prefetch}={off}")]);
         }
-        let server = self.start(bin_dir, &options, "recovery.log").await?;
+        let server = self.start_recovery(bin_dir, &options).await?;
         let options = PgConnectOptions::new_without_pgpass().socket(&self.folder).port(5432);
         let options = options.username(SUPERUSER).database("postgres").ssl_mode(PgSslMode::Disable);
         let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
@@ -87,6 +93,24 @@ impl Target {
         match stop(server, Signal::INT).await?.success() {
             true => Ok(restored),
             false => Err(failed("PostgreSQL did not shut down cleanly")),
+        }
+    }
+
+    /// Like `start`, but refuses to create a tablespace in a folder that is in use.
+    async fn start_recovery(&self, bin_dir: &Path, options: &[String]) -> Result<Child, Error> {
+        let guard = NoNewLinks::new(&self.folder.join("data")).map_err(failed)?;
+        let started = self.start(bin_dir, options, RECOVERY_LOG).await;
+        drop(guard);
+        let Err(error) = started else { return started };
+        let log = fs::read(self.folder.join(RECOVERY_LOG)).unwrap_or_default();
+        match tablespaces::stopped_at(&String::from_utf8_lossy(&log)) {
+            Some(location) if tablespaces::is_in_use(&location) => Err(failed(format!(
+                "the tablespace in {} was created after the base backup, and replay would overwrite the files \
+                 there; restore on another machine, or choose a time before its creation or after the next base backup",
+                location.display()
+            ))),
+            Some(_) => self.start(bin_dir, options, RECOVERY_LOG).await,
+            None => Err(error),
         }
     }
 

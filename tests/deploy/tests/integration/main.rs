@@ -8,4 +8,5 @@ mod lifecycle;
 mod long;
 mod recover;
 mod setup;
+mod takeover;
 mod total_loss;

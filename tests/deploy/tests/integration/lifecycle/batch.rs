@@ -12,7 +12,7 @@ use anyhow::{Result, anyhow, ensure};
 use super::fleet::{EXTERNAL, Fleet};
 use super::operations::flag;
 use super::outcome::{Difference, Outcome};
-use super::sequence::Operation::{self, Failover, Recover, Upgrade};
+use super::sequence::Operation::{self, Failover, GiveBack, Recover, TakeOver, Upgrade};
 use super::sequence::Sequence;
 use super::subject::Subject;
 use crate::fixture::loss::back_up;
@@ -53,6 +53,8 @@ pub fn play(sequences: &[Sequence], mutant: Option<&str>, tally: &mut Tally) -> 
         let results = match barrier {
             Failover => fail_over(&mut fleet, &subjects),
             Recover => recover(&mut fleet, &mut subjects),
+            TakeOver => take_over(&mut fleet, &subjects),
+            GiveBack => give_back(&fleet, &subjects),
             _ => upgrade(&mut fleet, &subjects),
         };
         println!("{barrier:?} of {} tenants: {:.1?}", results.len(), began.elapsed());
@@ -137,6 +139,24 @@ fn upgrade(fleet: &mut Fleet, subjects: &[Subject]) -> Results {
         results.extend(share(touched, fleet.user.ok(&words).map(drop)));
     }
     results
+}
+
+fn take_over(fleet: &mut Fleet, subjects: &[Subject]) -> Results {
+    let waiting: Vec<&Subject> = subjects.iter().filter(|one| one.next() == Some(TakeOver)).collect();
+    let tenants = waiting.iter().filter(|one| one.state.is_tenant());
+    let slugs: Vec<&str> = tenants.map(|one| one.slug.as_str()).collect();
+    share(waiting, fleet.take_over(&slugs))
+}
+
+fn give_back(fleet: &Fleet, subjects: &[Subject]) -> Results {
+    let (waiting, ended): (Vec<&Subject>, Vec<&Subject>) =
+        subjects.iter().partition(|one| one.next() == Some(GiveBack));
+    for subject in ended {
+        // A failed tenant could keep the server from being given back. It may be beyond deleting, or not exist.
+        _ = Subject::discard(fleet, &subject.slug);
+    }
+    let flags = waiting.iter().map(|one| one.backup_loss()).max().unwrap_or_default();
+    share(waiting, fleet.give_back(flags))
 }
 
 fn share<'a>(subjects: impl IntoIterator<Item = &'a Subject>, result: Result<()>) -> Results {

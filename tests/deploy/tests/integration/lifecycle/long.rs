@@ -1,6 +1,7 @@
 //! Runs many seeds, and checks that the test catches injected bugs.
 
 use std::env;
+use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 
@@ -15,9 +16,18 @@ fn many_seeds_keep_the_tenant_the_same() -> Result<()> {
     if let Ok(text) = env::var("REEVE_LIFECYCLE_REPLAY") {
         return check(text.split(' ').map(str::parse).collect::<Result<_>>()?);
     }
-    let seeds = env::var("REEVE_LIFECYCLE_SEEDS").unwrap_or_else(|_| "19..31".to_owned());
-    let (first, end) = seeds.split_once("..").context("REEVE_LIFECYCLE_SEEDS is not FIRST..END")?;
-    check((first.parse()?..end.parse()?).map(generate::long_sequence).collect())
+    check(seeds("REEVE_LIFECYCLE_SEEDS", "19..31")?.map(generate::long_sequence).collect())
+}
+
+#[test]
+fn many_seeds_keep_a_taken_over_tenant_the_same() -> Result<()> {
+    check(seeds("REEVE_LIFECYCLE_TAKEOVER_SEEDS", "22..28")?.map(generate::takeover_sequence).collect())
+}
+
+fn seeds(variable: &str, default: &str) -> Result<Range<u64>> {
+    let seeds = env::var(variable).unwrap_or_else(|_| default.to_owned());
+    let (first, end) = seeds.split_once("..").with_context(|| format!("{variable} is not FIRST..END"))?;
+    Ok(first.parse()?..end.parse()?)
 }
 
 #[test]

@@ -126,7 +126,7 @@ impl Subject {
             Repair if fleet.archives => self.delete_and_repair(fleet)?,
             // Without a WAL archive, the tenant has no past to repair from.
             Repair => {}
-            Failover | Recover | Upgrade => bail!("{operation:?} is a barrier"),
+            Failover | Recover | Upgrade | TakeOver | GiveBack => bail!("{operation:?} is a barrier"),
         }
         if matches!(operation, Create | Adopt | Import | ImportFollowing) {
             reeve(format!("tenant set {slug} --quota {}GiB", QUOTA_BYTES >> 30))?;

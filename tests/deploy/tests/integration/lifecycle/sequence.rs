@@ -42,12 +42,16 @@ pub enum Operation {
     Rehearse,
     /// Rows are deleted from the tenant but not from its twin, and `reeve repair` puts them back.
     Repair,
+    /// The external group becomes one that Reeve runs, on the same server.
+    TakeOver,
+    /// That server goes back to the team, which releases its tenants.
+    GiveBack,
 }
 
 use Operation::*;
 
 impl Operation {
-    pub const ALL: [Operation; 22] = [
+    pub const ALL: [Operation; 24] = [
         Create,
         Adopt,
         Import,
@@ -70,14 +74,23 @@ impl Operation {
         Upgrade,
         Rehearse,
         Repair,
+        TakeOver,
+        GiveBack,
     ];
 
     /// The operations that only the long tier's sequences have. They change no state, so each fits in wherever it is valid.
     pub const LONG_ONLY: [Operation; 2] = [Rehearse, Repair];
 
+    /// These change the external group for every sequence of a batch, so only sequences of their own have them.
+    pub const TAKEOVER_ONLY: [Operation; 2] = [TakeOver, GiveBack];
+
+    /// What a sequence can do between those two.
+    pub const WHILE_TAKEN_OVER: [Operation; 8] =
+        [Adopt, Deploy, Rollout, Restore, Undo, TryCopy, Rehearse, Repair];
+
     /// The operations that concern a whole group or the whole fleet, in the order in which a batch prefers them. In this
-    /// order a batch needs only one recovery. The upgrade is last, because a recovery covers only one major version.
-    pub const BARRIERS: [Operation; 3] = [Failover, Recover, Upgrade];
+    /// order a batch needs only one recovery. The upgrade follows it, because a recovery covers only one major version.
+    pub const BARRIERS: [Operation; 5] = [Failover, Recover, Upgrade, TakeOver, GiveBack];
 
     /// Whether the tenant has a new id afterwards.
     pub fn gives_new_id(self) -> bool {
@@ -126,6 +139,10 @@ pub enum Place {
     Any,
     /// The target of the upgrade, from which no move leads back.
     Upgraded,
+    /// The external server, while Reeve runs it.
+    TakenOver,
+    /// The same server afterwards. It is in no group, so the sequence ends.
+    GivenBack,
 }
 
 /// What decides which operations are valid, and which flags they need.
@@ -165,6 +182,14 @@ impl State {
         let fresh = |stage, place| State { stage, place, can_undo: false, has_replaced: false, ..self };
         let ordinary = |place| fresh(Stage::Ordinary, place);
         let (is_valid, next) = match operation {
+            _ if place == Place::GivenBack => return None,
+            GiveBack => (place == Place::TakenOver, fresh(Stage::Outside, Place::GivenBack)),
+            _ if place == Place::TakenOver && !Operation::WHILE_TAKEN_OVER.contains(&operation) => {
+                return None;
+            }
+            TakeOver => {
+                (matches!(stage, Stage::Outside | Stage::Adopted), State { place: Place::TakenOver, ..self })
+            }
             Create => (stage == Stage::Nothing, ordinary(Place::Managed)),
             Adopt => (stage == Stage::Outside, fresh(Stage::Adopted, place)),
             Import | ImportFollowing => (stage == Stage::Outside, ordinary(Place::Managed)),
@@ -175,7 +200,7 @@ impl State {
             }
             Rollout => (self.is_tenant(), State { is_tool_ahead: false, ..self }),
             TryCopy | Rehearse => (self.is_tenant(), self),
-            Repair => (place == Place::Managed, self),
+            Repair => (self.is_tenant() && matches!(place, Place::Managed | Place::TakenOver), self),
             Restore | RestoreFirst => {
                 (self.is_tenant(), State { can_undo: true, has_replaced: true, ..self })
             }

@@ -8,4 +8,5 @@ mod recover;
 mod recover_migrations;
 mod rejoin;
 mod reverted;
+mod takeover;
 mod upgrade;

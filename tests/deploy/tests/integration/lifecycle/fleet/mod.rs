@@ -1,6 +1,7 @@
 //! A node, two groups that Reeve runs and an external group, each with its own time zone.
 
 mod recovery;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -14,7 +15,7 @@ use reeve_local::{free_ports, program};
 
 use super::sequence::Account;
 use super::server::Server;
-use crate::fixture::service::Service;
+use crate::fixture::service::{Detached, Service};
 use crate::fixture::{from_script, repo, run, text, wait};
 use crate::setup::User;
 
@@ -31,6 +32,8 @@ pub struct Fleet<'a> {
     pub archives: bool,
     /// The agents by name, which is also their folder. They stop before the node and the external server do.
     agents: BTreeMap<String, Service>,
+    /// The agent that has taken the external server over.
+    taken_over: Option<Detached>,
     node: Option<Service>,
     /// The node's address for clients.
     api: String,
@@ -47,6 +50,7 @@ impl<'a> Fleet<'a> {
             groups: ["first", "second"].map(str::to_owned),
             archives: false,
             agents: BTreeMap::new(),
+            taken_over: None,
             node: None,
             api: String::new(),
             mutant,

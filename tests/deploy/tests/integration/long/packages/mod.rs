@@ -2,6 +2,7 @@
 
 mod single_machine;
 mod systemd;
+mod takeover;
 
 use std::fs;
 use std::process::Command;

@@ -7,11 +7,11 @@ use crate::fixture::sandbox::Sandbox;
 use crate::fixture::{list, run, text, wait};
 use crate::long::packages::systemd::{System, destroy, with_packages};
 
-const INSTALL: &str =
+pub(super) const INSTALL: &str =
     "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb
     mkdir -p /home && useradd --create-home reeve-user";
 /// A command prefix that imitates `sudo` on a hardened host.
-const SUDO: &str = "umask 077; SUDO_USER=reeve-user";
+pub(super) const SUDO: &str = "umask 077; SUDO_USER=reeve-user";
 const STORE: &str = "/mnt/backups/single";
 /// Each tenant and its number of rows.
 const TENANTS: [(&str, u32); 2] = [("acme", 100), ("globex", 250)];
@@ -112,7 +112,7 @@ fn a_verification_finds_damage(host: &Sandbox) -> Result<()> {
 }
 
 /// Runs a shell script as the ordinary user who called sudo.
-fn as_user(host: &Sandbox, script: &str) -> Result<String> {
+pub(super) fn as_user(host: &Sandbox, script: &str) -> Result<String> {
     let user = "setpriv --reuid reeve-user --regid reeve-user --clear-groups \
                 env --chdir /home/reeve-user HOME=/home/reeve-user bash -euc";
     run(host.command()?.args(user.split(' ')).arg(script))

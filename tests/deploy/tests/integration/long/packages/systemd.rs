@@ -56,7 +56,17 @@ pub(super) fn destroy(network: &Network, host: Sandbox, number: usize) -> Result
     Ok(())
 }
 
-/// Starts systemd with only the packages' units and empty targets, so that none of this machine's services runs.
+/// Gives a host these units of its distribution, which it otherwise lacks.
+pub(super) fn restore_units(network: &Network, number: usize, units: &[&str]) -> Result<()> {
+    let vendor = network.dir().join(format!("n{number}-units/vendor"));
+    for unit in units {
+        fs::copy(network.system.join("usr/lib/systemd/system").join(unit), vendor.join(unit))?;
+    }
+    Ok(())
+}
+
+/// Starts systemd with only the packages' units and empty targets, so that none of this machine's services runs. It
+/// runs only the generators that a test has put in a folder of their own.
 fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
     let dir = network.dir().join(format!("n{number}-units"));
     let (vendor, local) = (dir.join("vendor"), dir.join("local"));
@@ -75,7 +85,7 @@ fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
     options.extend(bind(local, "/etc/systemd/system", false));
     options.extend(bind(network.dir().join("packages"), "/packages", true));
     options.extend(bind(backups, "/mnt/backups", false));
-    let systemd = "container=sandbox SYSTEMD_GENERATOR_PATH=/nonexistent \
+    let systemd = "container=sandbox SYSTEMD_GENERATOR_PATH=/usr/local/lib/sandbox-generators \
                    setpriv --bounding-set -sys_module,-sys_time,-sys_boot,-sys_rawio \
                    /usr/lib/systemd/systemd --system --unit=multi-user.target";
     let command = [clean_env(), systemd.split(' ').map(str::to_owned).collect()].concat();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use reeve_local::consumer::Consumer;
 use reeve_local::free_ports;
 use reeve_local::provider::{FOREIGN, Options};
@@ -194,7 +194,8 @@ fn a_stream_has_no_gap_when_its_external_group_is_taken_over() -> Result<()> {
 
     let runtime = tokio::runtime::Runtime::new()?;
     let consumer = runtime.block_on(Consumer::start())?;
-    user.ok("allowed-host add 127.0.0.1")?;
+    let sink = consumer.url().split('/').nth(2).context("the sink has no address")?;
+    user.ok(&format!("allowed-host add {sink}"))?;
     user.ok(&format!("cdc create {SHOP} --to {}", consumer.url()))?;
     let received = |rows: usize| {
         wait("the sink to have every row", || {

@@ -25,10 +25,10 @@ const TENANTS: &str = "SELECT left(name, 14), bool_or(is_own) FROM ( \
         UNION ALL SELECT rolname::text, false FROM pg_roles WHERE (oid IN {our_roles}) IS TRUE) AS named (name, is_own) \
     WHERE name ~ '^t_[0-9a-f]{12}(_|$)' AND left(name, 14) <> $1 GROUP BY 1 ORDER BY 1";
 
-/// Lists the databases of the tenants in `$1`. Each row shows whether the database was completed and can be opened, and whether one
-/// of its tenant's roles has a mark of a move.
+/// Lists the databases of the tenants in `$1`. Each row shows whether the database was completed and can be opened, and
+/// whether one of its tenant's roles has a mark of a move. An adopted database is complete, and keeps its own comment.
 const CONDITIONS: &str = "SELECT known_as::text, \
-        shobj_description(oid, 'pg_database') IS NOT DISTINCT FROM $2 AND datconnlimit <> -2, \
+        (datname <> known_as OR shobj_description(oid, 'pg_database') IS NOT DISTINCT FROM $2) AND datconnlimit <> -2, \
         known_as::text IN (SELECT left(rolname, 14) FROM pg_roles WHERE shobj_description(oid, 'pg_authid') = ANY ($3)) \
     FROM {databases} d WHERE known_as::text = ANY ($1)";
 

@@ -9,12 +9,12 @@ use super::rules::{self, Rule};
 use super::settings::Settings;
 use super::{Plan, Request, Survey, listen};
 use crate::consequence::some_names;
+use crate::group::taken_over::CA_BYTES_MAX;
 use crate::group::updates::bugs::MAJORS;
 use crate::values::Cidr;
 
 /// Archive commands that archive nothing.
 const IDLE_COMMANDS: [&str; 5] = ["", ":", "true", "/bin/true", "/usr/bin/true"];
-const WAL_SEGMENT_BYTES: u64 = 16 << 20;
 /// The maps that the agent writes to `pg_ident.conf`.
 const OWN_MAPS: [&str; 2] = ["ctl", "members"];
 
@@ -115,7 +115,7 @@ fn replication(found: &mut Found, survey: &Survey, settings: &Settings<'_>) {
             "set it to '', and reload the server",
         );
     }
-    if settings.value("wal_segment_size").parse::<u64>().is_ok_and(|bytes| bytes != WAL_SEGMENT_BYTES) {
+    if !["", "16MB"].contains(&settings.value("wal_segment_size")) {
         found.add(
             "wal_segment_size is not 16 MB, the only size that Reeve's WAL archive reads",
             "stop the server cleanly, run `pg_resetwal --wal-segsize=16` on its data folder, and start it",
@@ -184,6 +184,12 @@ fn access(found: &mut Found, survey: &Survey, rules: &[Rule], plan: &Plan) {
         found.add(
             "pg_hba.conf is missing or has no rules, so every present login would be refused",
             "restore the file that the server loaded",
+        );
+    }
+    if plan.origin.certificate.as_ref().is_some_and(|kept| kept.ca_pem.len() > CA_BYTES_MAX) {
+        found.add(
+            format!("the CA of the server's certificate has more than {} KiB", CA_BYTES_MAX >> 10),
+            "give --certificate-ca a file with only the root of that certificate",
         );
     }
     let maps = rules::map_names(&survey.ident);

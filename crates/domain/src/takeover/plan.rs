@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use super::rules::{self, Rule};
 use super::settings::Settings;
-use super::{
-    FORMAT, INHERITED_DIR, Inherited, KeptCertificate, Obstacle, Origin, Request, Survey, listen, obstacles,
-};
+use super::{FORMAT, INHERITED_DIR, Inherited, Obstacle, Origin, Request, Survey, listen, obstacles};
 use crate::consequence::{Consequence, Kind, some_names};
 use crate::values::Cidr;
 
@@ -35,7 +33,6 @@ pub struct Plan {
 /// Plans the takeover of the surveyed server.
 pub fn plan(survey: &Survey, request: &Request) -> Plan {
     let (settings, old_rules) = (Settings::of(survey), rules::parse(&survey.hba));
-    let certificate = certificate(survey, &settings);
     let connections: u32 = settings.value("max_connections").parse().unwrap_or(0);
     let mut default_cidrs = request.allow.clone();
     default_cidrs
@@ -49,7 +46,7 @@ pub fn plan(survey: &Survey, request: &Request) -> Plan {
             format: FORMAT,
             system_identifier: survey.system_identifier.clone(),
             socket_dirs: settings.socket_dirs(&survey.data_dir),
-            certificate: certificate.clone().and_then(Result::ok),
+            certificate: survey.certificate.clone().and_then(Result::ok),
             former_files: BTreeMap::new(),
         },
         listen: listen::merge(&request.listen, settings.value("listen_addresses")),
@@ -60,7 +57,7 @@ pub fn plan(survey: &Survey, request: &Request) -> Plan {
     plan.obstacles = obstacles::find(survey, request, &settings, &old_rules, &plan);
     plan.changes = [changes(survey, request, &settings, &plan), kept(survey, &old_rules, &plan)].concat();
 
-    if let Some(Err(why)) = certificate {
+    if let Some(Err(why)) = &survey.certificate {
         plan.consequences.push(Kind::ServerCertificate.because(format!(
             "the server gets Reeve's certificate, because its own cannot be kept: {why}; clients that verify the \
              present certificate need Reeve's CA"
@@ -69,15 +66,6 @@ pub fn plan(survey: &Survey, request: &Request) -> Plan {
     plan.consequences.extend(wider_access(survey, &settings, &old_rules, &plan.listen));
     plan.consequences.extend(other_settings(&settings, connections));
     plan
-}
-
-/// The server's certificate, or why it cannot be kept. `None` if the server has no TLS.
-fn certificate(survey: &Survey, settings: &Settings<'_>) -> Option<Result<KeptCertificate, String>> {
-    let kept = survey.certificate.clone()?;
-    Some(kept.and_then(|kept| match settings.value("ssl_passphrase_command") {
-        "" => Ok(kept),
-        _ => Err("its key needs ssl_passphrase_command, which Reeve does not run".to_owned()),
-    }))
 }
 
 fn changes(survey: &Survey, request: &Request, settings: &Settings<'_>, plan: &Plan) -> Vec<String> {

@@ -19,7 +19,7 @@ const OWNED: &str = "cluster_name superuser_reserved_connections ssl ssl_min_pro
 const NOT_OWNED: &str =
     "log_autovacuum_min_duration log_checkpoints log_lock_waits log_temp_files recovery_prefetch";
 
-/// The values that the agent gives to owned settings, as `pg_settings` shows them. The other owned settings that the
+/// The values that the agent gives to owned settings, as `SHOW` prints them. The other owned settings that the
 /// plan shows get PostgreSQL's default.
 const SET_BY_REEVE: [(&str, &str); 30] = [
     ("archive_mode", "on"),
@@ -36,8 +36,8 @@ const SET_BY_REEVE: [(&str, &str); 30] = [
     ("log_min_error_statement", "panic"),
     ("log_min_messages", "notice"),
     ("log_parameter_max_length", "0"),
-    ("log_rotation_age", "60"),
-    ("log_rotation_size", "10240"),
+    ("log_rotation_age", "1h"),
+    ("log_rotation_size", "10MB"),
     ("log_statement", "ddl"),
     ("log_timezone", "UTC"),
     ("logging_collector", "on"),
@@ -136,7 +136,7 @@ impl<'a> Settings<'a> {
     /// The logging that an operator chose and that Reeve turns off, as `name = 'value'`.
     pub(super) fn lost_logging(&self) -> Vec<String> {
         let is_positive = |name| self.value(name).parse::<f64>().is_ok_and(|number| number > 0.0);
-        let is_threshold = |name| self.value(name).parse::<u64>().is_ok();
+        let is_threshold = |name| self.value(name).starts_with(|c: char| c.is_ascii_digit());
         let has_other = |name, kept: &[&str]| {
             let mut entries = self.list(name).into_iter().map(|entry| entry.to_ascii_lowercase());
             entries.any(|entry| !entry.starts_with('-') && !kept.contains(&entry.as_str()))

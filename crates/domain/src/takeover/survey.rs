@@ -12,6 +12,7 @@ use crate::values::Cidr;
 /// A setting's value on the running server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
+    /// As `SHOW` prints it, with its unit.
     pub value: String,
     /// Whether it comes from a file, the command line or the environment.
     pub is_explicit: bool,

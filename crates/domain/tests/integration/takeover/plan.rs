@@ -24,9 +24,9 @@ impl Case {
         let explicit = "data_directory=/var/lib/postgresql/15/main hba_file=/etc/postgresql/15/main/pg_hba.conf \
             external_pid_file=/var/run/postgresql/15-main.pid port=5432 max_connections=100 ssl=on \
             unix_socket_directories=/var/run/postgresql ssl_cert_file=/etc/ssl/certs/ssl-cert-snakeoil.pem \
-            shared_buffers=16384 log_timezone=Etc/UTC cluster_name=15/main DateStyle=ISO,MDY lc_messages=C.UTF-8";
-        let defaults = "listen_addresses=localhost TimeZone=GMT work_mem=4096 archive_mode=off fsync=on \
-            archive_command=(disabled) wal_level=replica wal_segment_size=16777216 ssl_min_protocol_version=TLSv1.2 \
+            shared_buffers=128MB log_timezone=Etc/UTC cluster_name=15/main DateStyle=ISO,MDY lc_messages=C.UTF-8";
+        let defaults = "listen_addresses=localhost TimeZone=GMT work_mem=4MB archive_mode=off fsync=on \
+            archive_command=(disabled) wal_level=replica wal_segment_size=16MB ssl_min_protocol_version=TLSv1.2 \
             log_statement=none log_destination=stderr log_min_duration_statement=-1 log_transaction_sample_rate=0";
         let settings = [(explicit, true), (defaults, false)].into_iter().flat_map(|(pairs, is_explicit)| {
             let pairs = pairs.split_whitespace().map(|pair| pair.split_once('=').unwrap());
@@ -107,7 +107,7 @@ fn a_stock_debian_server_needs_no_decision() {
     assert_eq!(plan.default_cidrs, ["127.0.0.1", "::1"].map(|cidr| Cidr::parse(cidr).unwrap()));
     let inherited: Vec<String> =
         plan.inherited.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    assert_eq!(inherited, ["datestyle=ISO,MDY", "shared_buffers=16384", "timezone=GMT"]);
+    assert_eq!(inherited, ["datestyle=ISO,MDY", "shared_buffers=128MB", "timezone=GMT"]);
     assert_eq!((plan.inherited.format, plan.origin.format), (FORMAT, FORMAT));
     assert_eq!(plan.origin.system_identifier, IDENTIFIER);
     assert_eq!(plan.origin.socket_dirs, ["/var/run/postgresql"]);
@@ -208,7 +208,7 @@ fn each_obstacle_is_found_and_has_a_remedy() {
         ("main/fast", |c| c.survey.tablespaces = vec![c.survey.data_dir.join("fast")]),
         ("replica1", |c| c.survey.standbys = names("replica1")),
         ("synchronous_standby_names", |c| _ = c.set("synchronous_standby_names", "*")),
-        ("wal_segment_size", |c| _ = c.set("wal_segment_size", "67108864")),
+        ("wal_segment_size", |c| _ = c.set("wal_segment_size", "64MB")),
         ("archive_command", |c| _ = c.set("archive_mode", "on").set("archive_command", "wal-g wal-push %p")),
         ("archive_library", |c| {
             _ = c.set("archive_mode", "always").set("archive_command", "").set("archive_library", "a")
@@ -221,6 +221,10 @@ fn each_obstacle_is_found_and_has_a_remedy() {
         ("ssl_max_protocol_version", |c| _ = c.set("ssl_max_protocol_version", "TLSv1.1")),
         ("db_user_namespace", |c| _ = c.set("db_user_namespace", "on")),
         ("no Unix socket", |c| _ = c.set("unix_socket_directories", "")),
+        ("128 KiB", |c| {
+            let ca_pem = "a".repeat(200_000);
+            c.survey.certificate = Some(Ok(KeptCertificate { ca_pem, ..KeptCertificate::default() }));
+        }),
         ("has no rules", |c| c.survey.hba.clear()),
         ("own: members", |c| c.survey.ident = "# ctl a b\n\"members\" a b\nctl2 a b".to_owned()),
         ("reserves: ctl_agent", |c| c.survey.control_names = names("ctl_agent ctl_audit")),
@@ -276,7 +280,6 @@ fn what_cannot_be_kept_is_a_consequence() {
         (ServerCertificate, "it has expired", |c| {
             c.survey.certificate = Some(Err("it has expired".to_owned()))
         }),
-        (ServerCertificate, "ssl_passphrase_command", |c| _ = c.set("ssl_passphrase_command", "cat key")),
         (WiderAccess, "`host all all all trust`", |c| _ = c.rule("host all all all trust")),
         (WiderAccess, "TLS is turned on", |c| c.rule("hostssl a b ::1/128 trust").survey.certificate = None),
         (WiderAccess, "TLS 1.3", |c| _ = c.set("ssl_min_protocol_version", "TLSv1.3")),
@@ -285,7 +288,7 @@ fn what_cannot_be_kept_is_a_consequence() {
         (OtherSettings, "log_statement = 'mod'", |c| _ = c.set("log_statement", "mod")),
         (OtherSettings, "log_duration", |c| _ = c.set("log_duration", "on")),
         (OtherSettings, "log_min_duration_statement", |c| _ = c.set("log_min_duration_statement", "0")),
-        (OtherSettings, "log_min_duration_sample", |c| _ = c.set("log_min_duration_sample", "250")),
+        (OtherSettings, "log_min_duration_sample", |c| _ = c.set("log_min_duration_sample", "250ms")),
         (OtherSettings, "log_transaction_sample_rate", |c| _ = c.set("log_transaction_sample_rate", "0.01")),
         (OtherSettings, "syslog", |c| _ = c.set("log_destination", "stderr, syslog")),
         (OtherSettings, "pgaudit.log", |c| _ = c.set("pgaudit.log", "ddl, WRITE")),

@@ -121,6 +121,16 @@ impl Account {
     }
 }
 
+/// The context of the user who ran sudo: the one called `name`, or else that user's current one. `None` without sudo.
+pub fn context_behind_sudo(name: Option<&str>) -> Result<Option<Context>, Failure> {
+    let Some(account) = env::var_os("SUDO_USER").map(|_| Account::behind_sudo()).transpose()? else {
+        return Ok(None);
+    };
+    let mut saved = Contexts::load(&account.context_file)?;
+    let name = name.map(str::to_owned).or(saved.current.take());
+    Ok(name.and_then(|name| saved.contexts.remove(&name)))
+}
+
 fn write(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     files::write_secret(path, content).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 const FORMAT: u64 = 1;
 /// The format of an external agent's invitation.
 const FORMAT_EXTERNAL: u64 = 2;
+/// The format of an invitation to take a running server over.
+const FORMAT_TAKEOVER: u64 = 3;
 
 /// An invitation holds secrets, so it does not implement `Debug`.
 #[derive(Serialize, Deserialize)]
@@ -59,6 +61,13 @@ pub enum Role {
         token: String,
         server_ca: String,
     },
+    /// An agent that takes over the server that runs on its host.
+    TakeOver {
+        token: String,
+        group: String,
+        /// Set if the group is external. It holds the CA with which the group's clients verify the server.
+        converts: Option<String>,
+    },
 }
 
 impl Invitation {
@@ -66,6 +75,7 @@ impl Invitation {
         Invitation {
             reeve_invitation: match role {
                 Role::ExternalAgent { .. } => FORMAT_EXTERNAL,
+                Role::TakeOver { .. } => FORMAT_TAKEOVER,
                 _ => FORMAT,
             },
             settings,
@@ -85,11 +95,11 @@ impl Invitation {
         }
         let value: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
         match value["reeve_invitation"].as_u64() {
-            Some(FORMAT | FORMAT_EXTERNAL) => {
+            Some(FORMAT..=FORMAT_TAKEOVER) => {
                 serde_json::from_value(value).map_err(|_| unusable("it is damaged", again))
             }
             Some(other) => Err(unusable(
-                &format!("it has format {other}, and this program reads formats up to {FORMAT_EXTERNAL}"),
+                &format!("it has format {other}, and this program reads formats up to {FORMAT_TAKEOVER}"),
                 "install the same version of Reeve on both machines",
             )),
             None => Err(unusable("it is incomplete, or is not an invitation", again)),
@@ -141,10 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn only_invitations_for_external_agents_use_format_2() {
+    fn an_invitation_has_the_oldest_format_that_knows_its_role() {
         let own = Role::Agent { token: String::new(), is_primary: false };
         let external = Role::ExternalAgent { token: String::new(), server_ca: String::new() };
-        for (role, format) in [(own, 1), (external, 2)] {
+        let takeover = Role::TakeOver { token: String::new(), group: String::new(), converts: None };
+        for (role, format) in [(own, 1), (external, 2), (takeover, 3)] {
             let text = Invitation::new(toml::Table::new(), role).text().unwrap();
             assert_eq!(Invitation::parse(text.as_bytes()).unwrap().reeve_invitation, format);
         }
@@ -162,7 +173,7 @@ mod tests {
             (&text[..text.len() / 2], "incomplete"),
             ("secret", "not an invitation"),
             (&text.replace("\"node\"", "\"secret\""), "damaged"),
-            (&text.replace(": 1,", ": 3,"), "format 3"),
+            (&text.replace(": 1,", ": 4,"), "format 4"),
         ] {
             let error = Invitation::parse(bad.as_bytes()).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("secret"), "{error}");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures::future::{LocalBoxFuture, join_all};
-use reeve_bootstrap::tables::merge;
+use reeve_bootstrap::tables::{merge, table};
 use reeve_cli_core::Caller;
 use reeve_cli_core::failure::{Exit, Failure};
 use reeve_client::grpc::Api;
@@ -285,6 +285,8 @@ pub struct NewAgent {
     /// The folder with PostgreSQL's programs. If `None`, the agent uses the newest installed version.
     pub bin_dir: Option<PathBuf>,
     pub external: Option<ExternalServer>,
+    /// Whether the agent takes over the server that runs on its host.
+    pub takes_over: bool,
 }
 
 impl NewAgent {
@@ -298,6 +300,9 @@ impl NewAgent {
     }
 
     async fn invited(&self, options: TokenOptions<'_>, caller: &dyn Caller) -> Result<Invited, Failure> {
+        if self.takes_over {
+            return self.invited_to_take_over(options, caller).await;
+        }
         let NewAgent { name, group, external, .. } = self;
         let primary = match external {
             Some(_) => existing(group, caller).await?.map(|found| found.primary),
@@ -345,6 +350,47 @@ impl NewAgent {
         Ok(Invited { invitation, expire_time, notes })
     }
 
+    async fn invited_to_take_over(
+        &self,
+        options: TokenOptions<'_>,
+        caller: &dyn Caller,
+    ) -> Result<Invited, Failure> {
+        let NewAgent { name, group, .. } = self;
+        let found = existing(group, caller).await?;
+        if found.as_ref().is_some_and(|found| found.fenced) {
+            let why = format!("group {group} is fenced, as it is after its server was given back");
+            let failure = Failure::new(Exit::Conflict, format!("{name} was not invited"), why);
+            return Err(failure.fix("choose a new --group and a new --name"));
+        }
+        let mut settings = self.settings(api_addresses(&cluster(caller).await?));
+        let converts = found.as_ref().and_then(|found| Some(found.external.as_ref()?.server_ca_pem.clone()));
+        let (mut stores, mut notes) =
+            (Vec::new(), vec![format!("{name} takes over its server for group {group}")]);
+        if let Some(found) = found.as_ref().filter(|_| converts.is_some()) {
+            let acting = found.members.iter().find(|member| member.name == found.primary);
+            merge(
+                &mut settings,
+                &advertising(acting.map(|member| member.endpoints.as_slice()).unwrap_or_default()),
+            );
+            stores = list_stores(caller).await?;
+            notes.push(format!("{group} then stops being external, and its present agents are removed"));
+        }
+        let order = v1::CreateJoinTokenRequest {
+            role: v1::Role::Agent.into(),
+            name: name.clone(),
+            region: self.region.clone(),
+            group: group.clone(),
+            take_over: true,
+            ..Default::default()
+        };
+        let (token, expire_time) = token(order, options, caller).await?;
+        let mut invitation =
+            Invitation::new(settings, Role::TakeOver { token, group: group.clone(), converts });
+        let in_region = stores.iter().filter(|store| store.region == self.region);
+        invitation.folder_stores = in_region.filter_map(writable_folder).collect();
+        Ok(Invited { invitation, expire_time, notes })
+    }
+
     /// The agent's configuration, without paths.
     pub(crate) fn settings(&self, nodes: Vec<String>) -> Table {
         let (name, host, http) = (self.name.clone(), self.host.clone(), self.http.clone());
@@ -386,12 +432,38 @@ impl NewAgent {
     }
 }
 
+/// The settings with which an agent advertises these endpoints, so that the tenants' URLs stay the same. The first
+/// endpoint is that of the default network.
+fn advertising(endpoints: &[v1::Endpoint]) -> Table {
+    let Some((first, others)) = endpoints.split_first() else {
+        return Table::new();
+    };
+    let (network, host, port) = (first.network.clone(), first.host.clone(), i64::from(first.port));
+    let mut postgres = toml! {
+        network = network
+        advertise_host = host
+        advertise_port = port
+    };
+    let address = |endpoint: &v1::Endpoint| {
+        let (host, port) = (endpoint.host.clone(), i64::from(endpoint.port));
+        let address = toml! {
+            host = host
+            port = port
+        };
+        (endpoint.network.clone(), toml::Value::Table(address))
+    };
+    if !others.is_empty() {
+        postgres.insert("networks".to_owned(), table(others.iter().map(address)));
+    }
+    Table::from_iter([("postgres".to_owned(), toml::Value::Table(postgres))])
+}
+
 /// Whether a new node needs the root.key that the cluster was created with.
 async fn needs_first_file(caller: &dyn Caller) -> Result<bool, Failure> {
     Ok(caller.api()?.keys().list_keys(caller.ask(v1::ListKeysRequest {})).await?.into_inner().first_file)
 }
 
-async fn existing(group: &str, caller: &dyn Caller) -> Result<Option<v1::Group>, Failure> {
+pub(crate) async fn existing(group: &str, caller: &dyn Caller) -> Result<Option<v1::Group>, Failure> {
     let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     match caller.api()?.groups().get_group(caller.ask(request)).await.map_err(Failure::from) {
         Err(failure) if failure.exit == Exit::NotFound => Ok(None),
@@ -411,7 +483,7 @@ async fn primary(group: &str, invited: &str, caller: &dyn Caller) -> Result<Opti
         if found.external.is_some() {
             let why = format!("{group} is an external group");
             let failure = Failure::new(Exit::Conflict, format!("{invited} was not invited"), why);
-            return Err(failure.fix("invite a spare agent with --external, or choose another --group"));
+            return Err(failure.fix("invite a spare agent with --external, take its server over with --take-over, or choose another --group"));
         }
         let mut members = found.members.iter();
         if members.any(|member| member.name == found.primary && !member.postgres_version.is_empty()) {
@@ -495,6 +567,17 @@ mod tests {
             let settings = new.settings(&cluster, new.default_console_port());
             assert_eq!(get(&settings, "web.listen").and_then(toml::Value::as_str), Some(expected));
             assert!(!new.settings(&cluster, None).contains_key("web"));
+        }
+    }
+
+    #[test]
+    fn a_converted_group_keeps_its_address_in_each_network() {
+        let endpoints = [("default", "db.example", 6432), ("vpn", "10.8.0.1", 5432)]
+            .map(|(network, host, port)| v1::Endpoint { network: network.into(), host: host.into(), port });
+        let own = "[postgres]\nnetwork = 'default'\nadvertise_host = 'db.example'\nadvertise_port = 6432\n";
+        let both = format!("{own}networks.vpn = {{ host = '10.8.0.1', port = 5432 }}");
+        for (count, expected) in [(0, ""), (1, own), (2, both.as_str())] {
+            assert_eq!(advertising(&endpoints[..count]), expected.parse::<Table>().unwrap());
         }
     }
 

@@ -58,6 +58,12 @@ pub fn run(mut invitation: Invitation, options: &Options, caller: &dyn Caller) -
         Role::Agent { .. } => Service::Agent,
         Role::ExternalAgent { .. } => Service::ExternalAgent,
         Role::FirstNode { .. } | Role::Node { .. } => Service::Registry,
+        Role::TakeOver { .. } => {
+            let failure = Failure::usage("this host was not set up", "the invitation is for a takeover");
+            return Err(
+                failure.fix("add --take-over, to let Reeve run the PostgreSQL server on this machine")
+            );
+        }
     };
     if options.dir.is_none()
         && !options.no_start
@@ -235,7 +241,9 @@ impl Host {
     /// Whether this host has already joined, and its service can start with the existing identity.
     fn is_member(&self, role: &Role) -> Result<bool, Failure> {
         let data_dir = self.path("data_dir")?;
-        let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
+        let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. } | Role::TakeOver { token, .. }) =
+            role
+        else {
             let has = |name: &str| data_dir.join(name).exists();
             // A node that joined has the file `node_id`. A node that `cluster init` created has `owner.json` instead.
             // An interrupted join can also leave `owner.json`, and is recognised by its leftover `join.key`.
@@ -440,7 +448,9 @@ impl Host {
                 return Ok("this is node 1; it creates the cluster when it starts".to_owned());
             }
             Role::Node { token, .. } => (token, "seeds.api"),
-            Role::Agent { token, .. } | Role::ExternalAgent { token, .. } => (token, "registry.nodes"),
+            Role::Agent { token, .. } | Role::ExternalAgent { token, .. } | Role::TakeOver { token, .. } => {
+                (token, "registry.nodes")
+            }
         };
         // Use the invitation's nodes. An existing configuration may list nodes that are gone, or no nodes at all.
         let nodes = get(&invitation.settings, nodes_key).context("the invitation names no node")?;

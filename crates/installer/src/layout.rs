@@ -1,6 +1,6 @@
 //! Where a node or an agent keeps its files, and the user that it runs as.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::Context;
 use reeve_bootstrap::tables::text;
-use reeve_cli_core::failure::Failure;
+use reeve_cli_core::failure::{Exit, Failure};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use toml::{Table, toml};
@@ -61,6 +61,8 @@ pub struct Layout {
     pub root_key: PathBuf,
     pub state_dir: PathBuf,
     socket_dir: PathBuf,
+    /// The data folder of a server that is taken over. Any other is in `state_dir`.
+    pub(crate) postgres_dir: Option<PathBuf>,
     /// The user id and group id of the service. `None` if the service runs as the current user.
     pub owner: Option<(u32, u32)>,
 }
@@ -83,6 +85,7 @@ impl Layout {
             root_key: "/etc/reeve/root.key".into(),
             state_dir: Path::new("/var/lib").join(name),
             socket_dir: Path::new("/run").join(name),
+            postgres_dir: None,
             owner: Some(owner),
         })
     }
@@ -95,6 +98,7 @@ impl Layout {
             root_key: dir.join("root.key"),
             socket_dir: dir.join("run"),
             state_dir: dir,
+            postgres_dir: None,
             owner: None,
         }
     }
@@ -110,6 +114,7 @@ impl Layout {
     /// The configuration settings that hold this layout's paths.
     pub fn paths(&self) -> Table {
         let state = |name: &str| text(&self.state_dir.join(name));
+        let postgres_dir = self.postgres_dir.as_deref().map_or_else(|| state("postgres"), text);
         match self.service {
             Service::Registry => toml! {
                 data_dir = (state("data"))
@@ -123,7 +128,7 @@ impl Layout {
             Service::Agent => toml! {
                 data_dir = (state("agent"))
                 [postgres]
-                data_dir = (state("postgres"))
+                data_dir = postgres_dir
                 socket_dir = (text(&self.socket_dir))
             },
             Service::ExternalAgent => toml! {
@@ -183,18 +188,40 @@ pub fn make_open_dir(dir: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("cannot create {}", dir.display()))
 }
 
+/// Creates and locks a folder. A second command cannot take the lock until the returned file is dropped.
+pub(crate) fn lock_folder(folder: &Path) -> Result<File, Failure> {
+    make_open_dir(folder)?;
+    let file = File::open(folder).with_context(|| format!("cannot open {}", folder.display()))?;
+    if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
+        let failure = Failure::new(Exit::Conflict, "another command is setting up this machine", "");
+        return Err(failure.fix("wait until that command has ended"));
+    }
+    Ok(file)
+}
+
 /// Runs `work` with the user id and group id of the user `name`, or as the current user if `ids` is `None`.
 pub(crate) fn as_user<T: Send>(
     name: &str,
     ids: Option<(u32, u32)>,
     work: impl FnOnce() -> Result<T, Failure> + Send,
 ) -> Result<T, Failure> {
+    as_user_in(name, ids, &[], work)
+}
+
+/// Like [`as_user`], as a member of further groups.
+pub(crate) fn as_user_in<T: Send>(
+    name: &str,
+    ids: Option<(u32, u32)>,
+    groups: &[u32],
+    work: impl FnOnce() -> Result<T, Failure> + Send,
+) -> Result<T, Failure> {
     let Some((uid, gid)) = ids else {
         return work();
     };
     let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).chain([gid]).collect();
     let switched = move || {
-        set_thread_groups(&[gid])
+        set_thread_groups(&groups)
             .and_then(|()| set_thread_res_gid(gid, gid, gid))
             .and_then(|()| set_thread_res_uid(uid, uid, uid))
             .with_context(|| format!("cannot become the user {name}"))?;

@@ -3,7 +3,7 @@
 //! ```text
 //! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
 //! ```
-//! [`machine`] runs both the invite and the join on one machine.
+//! [`machine`] runs both the invite and the join on one machine. [`takeover`] joins with a server that already runs.
 
 pub mod account;
 pub mod address;
@@ -17,3 +17,4 @@ pub mod machine;
 pub mod new_cluster;
 mod process;
 pub mod sql_identity;
+pub mod takeover;

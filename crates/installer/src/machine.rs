@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
+use reeve_bootstrap::tables::merge;
 use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses};
 use reeve_cli_core::Caller;
 use reeve_cli_core::failure::{Exit, Failure};
@@ -30,8 +31,10 @@ use toml::{Table, Value, toml};
 use crate::account::Account;
 use crate::address::{address, parse_host};
 use crate::invite::{self, ExternalServer, NewAgent, TokenOptions};
-use crate::layout::{Layout, Service, make_open_dir};
+use crate::layout::{Layout, Service, lock_folder};
 use crate::process::{self, Detached};
+use crate::takeover::agent::Agent;
+use crate::takeover::{self, Takeover, Target, string};
 use crate::{checks, folder_store, join};
 
 /// The offset of each port from `--port`.
@@ -242,7 +245,7 @@ impl Machine {
             && (self.runs_postgres() || self.external.is_some())
         {
             ports.push((self.loopback(AGENT_HTTP), "--port"));
-            if self.external.is_none() {
+            if self.external.is_none() && !self.takes_over() {
                 if ports.iter().any(|(address, _)| address.port() == self.postgres_port) {
                     let what = format!("Reeve needs port {} for itself", self.postgres_port);
                     results.push(Err(Failure::usage(what, "").fix("choose another --postgres-port")));
@@ -252,7 +255,10 @@ impl Machine {
             let agent = self.new_agent(&self.agent_name(), "", "");
             let mut flags = Vec::from_iter(is_dry_run.then_some("--no-trial"));
             flags.extend((!self.needs_pgbackrest).then_some("--no-pitr"));
-            results.push(checks::agent(&self.agent, &agent, self.advertised().api, &flags));
+            // A takeover's plan checks the agent, with the server's own programs.
+            if !self.takes_over() {
+                results.push(checks::agent(&self.agent, &agent, self.advertised().api, &flags));
+            }
         }
         results.extend(ports.into_iter().map(|(address, flag)| checks::port(address, flag)));
         results.extend(store.map(|folder| folder_store::check(folder, &self.node, &self.agent)));
@@ -268,19 +274,13 @@ impl Machine {
     /// Whether a folder is on the same file system as the node's or the agent's data.
     pub fn shares_disk_with(&self, folder: &Path) -> bool {
         let device = |path: &Path| checks::nearest_existing(path).metadata().map(|found| found.dev()).ok();
-        [&self.node, &self.agent].into_iter().any(|layout| device(&layout.state_dir) == device(folder))
+        let data = [&self.node.state_dir, &self.agent.state_dir].into_iter().chain(&self.agent.postgres_dir);
+        data.map(|dir| device(dir)).any(|found| found == device(folder))
     }
 
     /// Creates and locks [`Machine::folder`]. A second command cannot take the lock until the returned file is dropped.
     pub fn lock(&self) -> Result<File, Failure> {
-        let folder = self.folder();
-        make_open_dir(folder)?;
-        let file = File::open(folder).with_context(|| format!("cannot open {}", folder.display()))?;
-        if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
-            let failure = Failure::new(Exit::Conflict, "another command is setting up this machine", "");
-            return Err(failure.fix("wait until that command has ended"));
-        }
-        Ok(file)
+        lock_folder(self.folder())
     }
 
     /// Installs the node from the folder `from`, and enables the console. `cluster init` or `cluster snapshot restore`
@@ -386,6 +386,69 @@ impl Machine {
         })
     }
 
+    /// Plans the takeover of this machine's server for `group`, or for the external group of this machine's agent.
+    /// Changes nothing. Call it before [`Machine::check`].
+    pub fn plan_takeover(&mut self, group: &str, options: &takeover::Options) -> Result<Takeover, Failure> {
+        let agent = Agent::new(self.agent.clone(), self.dir.clone());
+        let external = agent.external_config()?;
+        let of_external = |key: &str| Some(string(external.as_ref()?, key)).filter(|text| !text.is_empty());
+        let name = of_external("name").map_or_else(|| self.agent_name(), str::to_owned);
+        let mut settings = self.new_agent(&name, "", group).settings(vec![self.advertised().api]);
+        if let Some(host) = of_external("postgres.advertise_host").or(of_external("external.host")) {
+            // The group keeps its address, so the certificate is checked for that name.
+            let host = host.to_owned();
+            let address = toml! {
+                [postgres]
+                advertise_host = host
+            };
+            merge(&mut settings, &address);
+        }
+        let ca_file = of_external("external.ca_file").map(Path::new);
+        let ca = ca_file.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+        let target = Target {
+            group: of_external("external.group").unwrap_or(group),
+            settings: &settings,
+            converts: external.is_some().then_some(ca.as_str()),
+            folder_stores: &[],
+        };
+        let planned = Takeover::plan(agent, &target, options)?;
+        self.agent.postgres_dir = Some(planned.data_dir().to_owned());
+        Ok(planned)
+    }
+
+    fn takes_over(&self) -> bool {
+        self.agent.postgres_dir.is_some()
+    }
+
+    /// Like [`Machine::start_agent`], for an agent that takes this machine's server over.
+    pub fn take_over<'a>(
+        &'a self,
+        takeover: &'a mut Takeover,
+        admin: &'a dyn Caller,
+        region: &'a str,
+    ) -> LocalBoxFuture<'a, Result<v1::Group, Failure>> {
+        Box::pin(async move {
+            let mut invitation = None;
+            if !takeover.has_joined()? {
+                self.wait_for_newest_version(admin).await?;
+                // A group whose server was given back keeps its name, and so does its agent.
+                let mut number = 1;
+                while takeover.is_unnamed() && invite::existing(takeover.group(), admin).await?.is_some() {
+                    number += 1;
+                    let group = format!("{region}-{number}");
+                    let name = self.agent_name_in(&group);
+                    takeover.rename(group, name);
+                }
+                let new = self.new_agent(takeover.agent_name(), region, takeover.group());
+                let token =
+                    TokenOptions { ttl: TOKEN_TTL, is_dry_run: false, request_id: &reeve_client::request_id };
+                invitation = Some(new.invite(token, admin).await?.invitation);
+            }
+            takeover.run(invitation, admin)?;
+            self.start_agent(admin, takeover.agent_name(), region, takeover.group()).await
+        })
+    }
+
     /// How to stop and start the services. `None` if systemd runs them.
     pub fn instructions(&self) -> Option<String> {
         let dir = self.dir.as_deref()?;
@@ -427,6 +490,7 @@ impl Machine {
             allow: self.allowlist(),
             bin_dir: self.bin_dir.clone(),
             external: self.external.clone(),
+            takes_over: self.takes_over(),
         }
     }
 

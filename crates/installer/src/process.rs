@@ -33,6 +33,13 @@ pub(crate) fn systemctl(arguments: &[&str]) -> Result<(), String> {
     }
 }
 
+/// A property of a unit, such as `MainPID`. Empty if systemd does not answer.
+pub(crate) fn unit_property(unit: &str, property: &str) -> String {
+    let output =
+        Command::new("systemctl").args(["show", "--value", "--property", property, "--", unit]).output();
+    output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()
+}
+
 /// A service that runs without systemd. Its log and its pid file are in one folder.
 pub(crate) struct Detached<'a> {
     layout: &'a Layout,
@@ -84,12 +91,17 @@ impl<'a> Detached<'a> {
         fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()
     }
 
-    /// Ends the process, and waits until it has exited. An agent stops its PostgreSQL first.
-    pub(crate) async fn stop(&self) {
+    /// Asks the process to end. An agent stops its PostgreSQL first.
+    pub(crate) fn terminate(&self) {
         if let Some(pid) = self.pid().and_then(Pid::from_raw).filter(|_| self.is_running()) {
             // The process may have exited since.
             let _ = kill_process(pid, Signal::TERM);
         }
+    }
+
+    /// Ends the process, and waits until it has exited.
+    pub(crate) async fn stop(&self) {
+        self.terminate();
         while self.is_running() {
             tokio::time::sleep(POLL).await;
         }

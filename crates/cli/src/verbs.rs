@@ -52,6 +52,8 @@ const NAMED_LIST_OR_ITEM: &[OutputFormat] = &[Table, Wide, Json, Yaml, Jsonl, Na
 
 const MOVING: &[Kind] =
     &[Kind::Offline, Kind::NoPitr, Kind::MajorUpgrade, Kind::OtherSettings, Kind::BackupLoss, Kind::SlotLoss];
+/// What the first standby of a taken-over server changes for its clients.
+const FIRST_STANDBY: &[Kind] = &[Kind::OldUrls, Kind::ServerCertificate];
 
 /// Every verb, in the order of the command reference.
 pub const VERBS: &[Verb] = &[
@@ -211,14 +213,14 @@ pub const VERBS: &[Verb] = &[
     verb("group config set", Changes, BASIC),
     verb("group config unset", Changes, BASIC),
     verb("group restart", Destroys, BASIC),
-    verb("group switchover", Destroys, ITEM).accepts(&[Kind::UnloggedRows]),
-    verb("group failover", Destroys, ITEM).accepts(&[Kind::DataLoss, Kind::UnloggedRows]),
+    verb("group switchover", Destroys, ITEM).accepts(&[Kind::UnloggedRows, Kind::OldUrls]),
+    verb("group failover", Destroys, ITEM).accepts(&[Kind::DataLoss, Kind::UnloggedRows, Kind::OldUrls]),
     verb("group pause", Changes, ITEM),
     verb("group resume", Destroys, ITEM).accepts(&[Kind::DataLoss]),
     verb("group history", Reads, LIST).columns(),
     verb("group durability", Changes, ITEM).accepts(&[Kind::DataLoss]),
     verb("group lease", Changes, ITEM),
-    verb("group remove-member", Destroys, ITEM).accepts(&[Kind::DataLoss]),
+    verb("group remove-member", Destroys, ITEM).accepts(&[Kind::DataLoss, Kind::ServerCertificate]),
     verb("group reinit", Destroys, ITEM).accepts(&[Kind::DataLoss]),
     verb("group dismiss-wal", Destroys, ITEM),
     verb("group set-member", Changes, ITEM),
@@ -322,7 +324,13 @@ pub const VERBS: &[Verb] = &[
     verb("enrollment-token create", Changes, ITEM),
     verb("enrollment-token ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("enrollment-token revoke", Destroys, ITEM),
-    verb("setup", Changes, BASIC).accepts(&[Kind::SameDisk]),
+    verb("setup", Changes, BASIC).accepts(&[
+        Kind::SameDisk,
+        Kind::NoPitr,
+        Kind::ServerCertificate,
+        Kind::WiderAccess,
+        Kind::OtherSettings,
+    ]),
     verb("cluster init", Changes, ITEM),
     verb("cluster status", Reads, LIST).aliases(&["show", "get"]).columns(),
     verb("cluster members", Reads, NAMED_LIST),
@@ -330,15 +338,22 @@ pub const VERBS: &[Verb] = &[
     verb("cluster add-node", Changes, ITEM),
     verb("cluster remove-node", Destroys, ITEM).reason().accepts(&[Kind::QuorumAtRisk]),
     verb("cluster transfer-leader", Changes, ITEM),
-    verb("cluster join-token", Changes, ITEM),
+    verb("cluster join-token", Changes, ITEM).accepts(FIRST_STANDBY),
     verb("cluster enroll", ChangesOwnAccess, ITEM),
     verb("cluster snapshot save", Reads, ITEM).reason(),
     verb("cluster snapshot verify", Reads, ITEM),
     verb("cluster snapshot restore", WritesFiles, ITEM),
     verb("cluster recover", DestroysLocally, ITEM),
     verb("host invite node", Changes, NO_RESULT),
-    verb("host invite agent", Changes, NO_RESULT),
-    verb("host join", ChangesOwnAccess, NO_RESULT).accepts(&[Kind::NoPitr, Kind::UnusableStore]),
+    verb("host invite agent", Changes, NO_RESULT).accepts(FIRST_STANDBY),
+    verb("host join", Changes, BASIC).accepts(&[
+        Kind::NoPitr,
+        Kind::UnusableStore,
+        Kind::ServerCertificate,
+        Kind::WiderAccess,
+        Kind::OtherSettings,
+    ]),
+    verb("host give-back", Destroys, BASIC).reason().accepts(&[Kind::BackupLoss, Kind::OtherSettings]),
     verb("audit search", Reads, LIST).columns(),
     verb("audit tail", Reads, LIST).columns(),
     verb("audit export", Reads, BASIC),

@@ -30,8 +30,9 @@ pub enum Invite {
     /// Invite an agent
     ///
     /// The agent becomes a new group's primary, a standby of an existing group, or an agent for an external server.
+    /// With --take-over, the primary is the PostgreSQL server that already runs on the host.
     #[command(
-        after_help = "Examples:\n  reeve host invite agent db1.example --region vn --group vn-1 --allow 10.0.0.0/8 \\\n    | ssh db1.example sudo reeve host join\n  reeve host invite agent 10.0.1.12 --name db2 --region vn --group vn-1 --allow 10.0.0.0/8 --out db2.invitation\n  reeve host invite agent ops1.example --region vn --group rds-1 --external postgres://admin@db.example:5432 \\\n    --server-ca provider.pem --password-file /etc/reeve/db-password | ssh ops1.example sudo reeve host join"
+        after_help = "Examples:\n  reeve host invite agent db1.example --region vn --group vn-1 --allow 10.0.0.0/8 \\\n    | ssh db1.example sudo reeve host join\n  reeve host invite agent 10.0.1.12 --name db2 --region vn --group vn-1 --allow 10.0.0.0/8 --out db2.invitation\n  reeve host invite agent db3.example --take-over | ssh db3.example sudo reeve host join --take-over\n  reeve host invite agent ops1.example --region vn --group rds-1 --external postgres://admin@db.example:5432 \\\n    --server-ca provider.pem --password-file /etc/reeve/db-password | ssh ops1.example sudo reeve host join"
     )]
     Agent(Box<AgentArgs>),
 }
@@ -78,11 +79,16 @@ pub struct AgentArgs {
     /// The networks from which clients may connect
     ///
     /// This applies to tenants without their own allowlist. Use the same value for all members of a group.
-    #[arg(long, required_unless_present = "external", value_delimiter = ',', value_parser = cidr, value_name = "CIDRS")]
+    #[arg(long, required_unless_present_any = ["external", "take_over"], value_delimiter = ',', value_parser = cidr, value_name = "CIDRS")]
     allow: Vec<Cidr>,
     /// PostgreSQL's port
     #[arg(long, default_value_t = 5432, value_parser = value_parser!(u16).range(1..))]
     port: u16,
+    /// Take over the PostgreSQL server that runs on the host, with its port and its rules
+    ///
+    /// If --group names the server's external group, that group keeps its tenants and stops being external.
+    #[arg(long, conflicts_with_all = ["external", "port"])]
+    take_over: bool,
     #[command(flatten)]
     common: CommonArgs,
     #[command(flatten)]
@@ -198,6 +204,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<NewAgent, Failure>
         http: common.http.map_or("127.0.0.1:7413".to_owned(), |http| http.to_string()),
         allow: args.allow.clone(),
         external: args.server.server("--external")?,
+        takes_over: args.take_over,
     })
 }
 

@@ -13,6 +13,7 @@ use clap::Args;
 use reeve_domain::consequence::Kind;
 use reeve_installer::machine::Machine;
 use reeve_installer::new_cluster::NewCluster;
+use reeve_installer::takeover::Takeover;
 use serde_json::json;
 
 use self::store::FirstStore;
@@ -22,12 +23,14 @@ use crate::commands::backup::store::Bucket;
 use crate::commands::host::external::ExternalArgs;
 use crate::commands::host::invite::name;
 use crate::commands::host::machine::{self, MachineArgs};
+use crate::commands::host::takeover::{self, TakeoverArgs};
 use crate::failure::Failure;
 use crate::session::Session;
 
 const AFTER_HELP: &str = "Examples:
   reeve setup --store /mnt/backups
   reeve setup --store /mnt/backups --name hospital --region vn --allow 10.0.0.0/8
+  reeve setup --store /mnt/backups --take-over --dry-run
   reeve setup --store s3://backups/reeve --access-key-file access.key --secret-key-file secret.key
   reeve setup --store /mnt/backups --postgres postgres://reeve@db.example:5432 \\
     --server-ca provider.pem --password-file /etc/reeve/db-password
@@ -41,7 +44,8 @@ After a failure, repeat the command with the same options.";
 #[command(
     after_help = AFTER_HELP,
     override_usage = "reeve setup [OPTIONS] --store <STORE>",
-    mut_arg("external", |external| external.long("postgres"))
+    mut_arg("external", |external| external.long("postgres")),
+    mut_arg("take_over", |flag| flag.conflicts_with_all(["external", "port"]))
 )]
 pub struct Setup {
     // The field is not called `store`, because `args::flags` turns a value with that id into lower case.
@@ -62,6 +66,8 @@ pub struct Setup {
     #[command(flatten)]
     machine: MachineArgs,
     #[command(flatten)]
+    takeover: TakeoverArgs,
+    #[command(flatten)]
     server: ExternalArgs,
     #[command(flatten)]
     bucket: Bucket,
@@ -72,7 +78,9 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     let group =
         group.map_err(|why| Failure::usage("--region is too long for the name of its first group", why))?;
     let store = FirstStore::new(&args.url, args.bucket)?;
-    let machine = Machine::new(&args.machine.options(), args.server.server("--postgres")?)?;
+    let mut machine = Machine::new(&args.machine.options(), args.server.server("--postgres")?)?;
+    let mut planned =
+        args.takeover.options().map(|options| machine.plan_takeover(&group, &options)).transpose()?;
     let admin = args.admin.unwrap_or_else(|| admin_name(&machine.account.name));
     let cluster = NewCluster { machine: &machine, name: &args.name, region: &args.region, admin: &admin };
 
@@ -82,11 +90,24 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     if is_new {
         problems.extend(store.check(args.trial.dry_run).await.err());
     }
+    // A dry run that has no other problem lists the obstacles together with the changes.
+    if let Some(planned) = planned.as_ref().filter(|_| !args.trial.dry_run || !problems.is_empty()) {
+        problems.extend(takeover::problems(&planned.report));
+    }
     machine::refuse(&problems, session)?;
     if is_new {
         check_disk(&store, &machine, args.trial.dry_run, session)?;
     }
     if args.trial.dry_run {
+        if let Some(planned) = &planned {
+            let would = format!(
+                "cluster {} would take over the server in {}",
+                args.name,
+                planned.data_dir().display()
+            );
+            let fields = [("cluster".to_owned(), json!(args.name)), ("host".to_owned(), json!(machine.host))];
+            return takeover::print_dry_run(&planned.report, would, fields.into_iter().collect(), session);
+        }
         if machine.has_external_server() {
             session.print_warning(
                 "not checked: tenants on the server, because a dry run creates no scratch tenant",
@@ -97,6 +118,9 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
         return dry_run::print_result(session, would, json!({ "cluster": args.name, "host": machine.host }));
     }
 
+    if let Some(planned) = &planned {
+        takeover::accept(&planned.report, session)?;
+    }
     let _lock = machine.lock()?;
     session.print_note(match is_new {
         true => "every check passed; creating the cluster",
@@ -110,13 +134,18 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
             check_disk(&store, &machine, false, session)?;
         }
         store.check(true).await?;
-        if let Some(folder) = store.folder() {
-            machine.share_store(folder)?;
-            machine.start_node(&admin).await?;
-        }
+    }
+    // The backups of a converted group belong to the user of its former agent.
+    let converts = planned.as_ref().is_some_and(Takeover::converts);
+    if let Some(folder) = store.folder().filter(|_| !is_added || converts) {
+        machine.share_store(folder)?;
+        machine.start_node(&admin).await?;
     }
     session.print_note("the node is running; starting the agent");
-    let group = machine.start_agent(&admin, &machine.agent_name(), &args.region, &group).await?;
+    let group = match &mut planned {
+        Some(planned) => machine.take_over(planned, &admin, &args.region).await?,
+        None => machine.start_agent(&admin, &machine.agent_name(), &args.region, &group).await?,
+    };
     let url = store.url.clone();
     if !is_added {
         session.print_note("the agent is ready; testing and adding the store");
@@ -177,5 +206,25 @@ mod tests {
         let (_, setup) = matches.subcommand().unwrap();
         assert_eq!(setup.get_one::<String>("url").unwrap(), "/mnt/Backups");
         assert!(parse("reeve setup --store s --postgres db.example --allow 10.0.0.0/8").is_err());
+    }
+
+    #[test]
+    fn a_takeover_refuses_the_flags_that_describe_another_server() {
+        for (words, is_valid) in [
+            ("setup --store s --take-over --superuser admin --port 8400", true),
+            ("setup --store s --take-over /srv/main --allow 10.0.0.0/8", true),
+            ("setup --store s --take-over --postgres db.example", false),
+            ("setup --store s --take-over --postgres-port 5433", false),
+            ("setup --store s --superuser admin", false),
+            ("host invite agent db1 --take-over", true),
+            ("host invite agent db1 --take-over --port 5433", false),
+            ("host join file --take-over --dry-run", true),
+            ("host join file --take-over --no-start", false),
+            ("host join file --dry-run", false),
+        ] {
+            let line = format!("reeve {words}");
+            let parsed = crate::app::command().try_get_matches_from(line.split(' '));
+            assert_eq!(parsed.is_ok(), is_valid, "{words}");
+        }
     }
 }

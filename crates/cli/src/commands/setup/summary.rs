@@ -23,6 +23,8 @@ pub(super) struct Summary {
     root_key_file: PathBuf,
     /// `None` if `root_key_file` was removed after the cluster switched to another key provider.
     root_key: Option<String>,
+    #[serde(skip)]
+    is_taken_over: bool,
 }
 
 impl Summary {
@@ -37,6 +39,7 @@ impl Summary {
             cluster,
             node: machine.advertised().api,
             console: machine.console_url(),
+            is_taken_over: group.taken_over.is_some(),
             region: group.region,
             group: group.name,
             store,
@@ -66,12 +69,20 @@ impl Show for Summary {
                 self.root_key_file.display()
             ));
         }
-        page.and(
+        let next = match self.is_taken_over {
+            true => {
+                "Next, make the server's databases tenants:\n  reeve tenant adopt --databases '*' --dry-run\n\
+                 To undo the takeover, run `reeve host give-back`."
+            }
+            false => {
+                "Next, push your migrations and create a tenant:\n  reeve schema push app prisma/migrations\n  \
+                 reeve tenant create bach-mai --domain bach-mai.example\n\
+                 To import your existing databases, see docs/start/existing-databases.md."
+            }
+        };
+        page.and(format!(
             "To get alerts in Slack, or by email, pagerduty, alertmanager or webhook, run:\n  \
-             reeve alert receiver add slack\n\
-             Next, push your migrations and create a tenant:\n  reeve schema push app prisma/migrations\n  \
-             reeve tenant create bach-mai --domain bach-mai.example\n\
-             To import your existing databases, see docs/start/existing-databases.md.",
-        )
+             reeve alert receiver add slack\n{next}"
+        ))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reeve_storage::backup::pgbackrest::replay::{self, Stop};
 use reeve_storage::backup::pgbackrest::{CONFIG_FILE, STANZA};
+use reeve_storage::backup::tablespaces;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{Connection, PgConnection};
@@ -14,7 +15,7 @@ use tokio::process::Child;
 
 use crate::checks;
 use crate::error::{Error, failed, summary};
-use crate::tablespaces::{self, NoNewLinks};
+use crate::tablespaces::NoNewLinks;
 use crate::target::Target;
 
 /// The role that is used to query a restored server.

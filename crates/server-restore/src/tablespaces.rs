@@ -25,21 +25,3 @@ impl Drop for NoNewLinks {
         let _ = fs::set_permissions(&self.0, Permissions::from_mode(0o700));
     }
 }
-
-/// The folder of the tablespace at whose creation a replay has stopped, according to its log.
-pub(crate) fn stopped_at(log: &str) -> Option<PathBuf> {
-    let record = log.rsplit_once(" for Tablespace/CREATE: ")?.1.lines().next()?;
-    Some(record.split_once('"')?.1.strip_suffix('"')?.into())
-}
-
-/// Whether any server keeps a database in this tablespace's folder. A folder that cannot be read counts as used.
-pub(crate) fn is_in_use(folder: &Path) -> bool {
-    let is_filled = |version: fs::DirEntry| {
-        version.file_name().as_encoded_bytes().starts_with(b"PG_")
-            && fs::read_dir(version.path()).map_or(true, |mut databases| databases.next().is_some())
-    };
-    match fs::read_dir(folder) {
-        Ok(versions) => versions.flatten().any(is_filled),
-        Err(error) => error.kind() != io::ErrorKind::NotFound,
-    }
-}

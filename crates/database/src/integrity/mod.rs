@@ -32,12 +32,6 @@ pub struct Relation {
     pub is_logged: bool,
 }
 
-/// A database's folder in the data directory, if the database exists.
-pub async fn folder_of(server: &Server, database: &str) -> Result<Option<String>, Error> {
-    let query = sqlx::query_scalar("SELECT 'base/' || oid FROM pg_database WHERE datname = $1");
-    Ok(query.bind(database).fetch_optional(server).await?)
-}
-
 /// A database's relations, without shared and temporary ones.
 pub async fn list(server: &Server, database: &str) -> Result<Vec<Relation>, Error> {
     let mut session = server.control(database).await?;

@@ -17,7 +17,7 @@ use crate::server::Server;
 
 /// The error code for a gap in the source's changes. After such an error, the copy can never become complete.
 pub const GAP: &str = "MOVE_GAP";
-/// The most WAL that a slot may hold on a shared server that has no `max_slot_wal_keep_size`.
+/// The most WAL that a slot may hold on an external server that has no `max_slot_wal_keep_size`.
 const SHARED_WAL_BYTES_MAX: i64 = 4 << 30;
 
 const BEGIN_ATTEMPTS: u32 = 20;

@@ -14,6 +14,7 @@ use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server};
 use reeve_storage::backup::pgbackrest::damage;
 use reeve_storage::backup::pgbackrest::replay::{self, Stop};
+use reeve_storage::backup::tablespaces::{is_in_use, stopped_at};
 use reeve_storage::backup::wal::Segment;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::Connection;
@@ -208,7 +209,7 @@ impl Slot {
         tablespaces::forbid_new(&restored).map_err(failed)?;
         let replayed = self.start(host, progress).await;
         tablespaces::allow_new(&restored).map_err(failed)?;
-        match tablespaces::stopped_at(&tail(&log_file(host)).unwrap_or_default()) {
+        match stopped_at(&tail(&log_file(host)).unwrap_or_default()) {
             Some(location) if replayed.is_err() => {
                 check_unused(host, &location).map_err(Failure::Other)?;
                 self.start(host, progress).await?;
@@ -272,7 +273,7 @@ impl Slot {
 
 /// Fails unless replay may create the tablespace at `location`, and any later one.
 fn check_unused(host: &Host, location: &Path) -> Result<(), Error> {
-    if !tablespaces::is_in_use(location) && !tablespaces::exist_in(&host.settings().data_dir)? {
+    if !is_in_use(location) && !tablespaces::exist_in(&host.settings().data_dir)? {
         return Ok(());
     }
     Err(unsupported(format!(

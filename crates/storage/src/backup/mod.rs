@@ -20,6 +20,7 @@ mod key;
 mod manifest;
 mod parts;
 pub mod pgbackrest;
+pub mod tablespaces;
 #[cfg(test)]
 mod tests;
 pub mod wal;

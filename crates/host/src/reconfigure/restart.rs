@@ -47,8 +47,11 @@ pub(super) async fn end_postmaster_on_request(host: &Host) -> Result<(), Error> 
         let _ = timeout(LIMITS_WAIT_MAX, replayed).await;
     }
     // A switchover would empty unlogged tables. Even an empty one counts, because it may get rows until the shutdown.
+    // And the old URLs of a taken-over server would not follow a switchover.
     let in_place = host.leads_standbys()
-        && (!limits_to_lower(host).await?.is_empty() || host.installation().has_unlogged_relations().await?);
+        && (host.installation().is_taken_over()
+            || !limits_to_lower(host).await?.is_empty()
+            || host.installation().has_unlogged_relations().await?);
     end_postmaster(host, in_place).await
 }
 

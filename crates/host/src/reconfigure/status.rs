@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_database::Error;
 use reeve_domain::group::config::{SettingState, SettingStatus, Status};
+use reeve_domain::tenant::profile::semantics::COMPARED;
 
 use super::restart::limits_to_lower;
 use crate::handle::Host;
@@ -22,12 +23,20 @@ const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN cur
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
         AND (name, source) <> ('listen_addresses', 'command line') \
     FROM pg_settings WHERE lower(name) = ANY ($1) OR pending_restart";
+/// The server's values of the settings `$1`, even where this session, its role or its database overrides them.
+const OF_SERVER: &str = "SELECT lower(s.name), coalesce( \
+        CASE WHEN s.source IN ('default', 'configuration file') THEN current_setting(s.name) END, \
+        (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) AND f.error IS NULL \
+            ORDER BY f.seqno DESC LIMIT 1), \
+        s.boot_val, '') \
+    FROM pg_settings s WHERE lower(s.name) = ANY ($1)";
 
 const NOT_LOADED: &str =
     "has no effect until PostgreSQL starts with shared_preload_libraries=pg_stat_statements";
 
 /// The state of each setting on this instance. Covers the group's settings, and the defaults that the agent sized for
-/// this machine.
+/// this machine. On a taken-over server, also covers the settings that change what a tenant's SQL means, because the
+/// registry cannot assume Reeve's defaults there.
 pub async fn settings_status(host: &Host) -> Result<Status, Error> {
     let tuning = host.tuning();
     let stored = tuning.stored.lock().clone();
@@ -47,6 +56,12 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         .bind(lines.iter().map(|(name, ..)| name.as_str()).collect::<Vec<_>>())
         .fetch_all(&mut session)
         .await?;
+    let mut compared: BTreeMap<String, String> = BTreeMap::new();
+    if host.installation().is_taken_over() {
+        let query = sqlx::query_as(OF_SERVER).bind(COMPARED.map(|(name, _)| name).to_vec());
+        let values: Vec<(String, String)> = query.fetch_all(&mut session).await?;
+        compared.extend(values);
+    }
     let running: BTreeMap<&String, &Option<String>> =
         rows.iter().map(|(name, value, _)| (name, value)).collect();
     let lowered = match host.leads_standbys() {
@@ -59,6 +74,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
     let pending = rows.iter().filter(|row| row.2 || lowered.contains(&row.0.as_str()));
     let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
     names.extend(&pending);
+    names.extend(compared.keys());
 
     let status = |name: &String| {
         let lines = || lines.iter().filter(|line| line.0 == *name);
@@ -81,6 +97,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         let is_written = matches!(state, SettingState::Applied | SettingState::Rejected);
         let written = stored.accepted.get(name).filter(|_| is_written);
         let running = running.get(name).and_then(|value| value.as_ref()).or(written);
+        let running = compared.get(name).or(running);
         SettingStatus { state, running: running.cloned().unwrap_or_default(), message }
     };
     let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;

@@ -39,13 +39,15 @@ pub struct Admission {
 
 /// The admission version that the registry announced in one response.
 #[derive(Clone, Copy, Default)]
-struct Offer {
-    version: u64,
+pub(crate) struct Offer {
+    pub version: u64,
     /// The agent confirms that it enforces `version` by reporting this revision back to the registry. It is 0 if the
     /// registry is not waiting for a confirmation.
-    awaited_revision: u64,
+    pub awaited_revision: u64,
     /// Whether the registry wants this instance to follow another member.
-    is_standby: bool,
+    pub is_standby: bool,
+    /// Whether clients will expect a taken-over server's own certificate.
+    pub keeps_certificate: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -62,7 +64,7 @@ impl Applied {
 }
 
 impl Admission {
-    /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, which happens after a
+    /// Starts the tasks. They fetch nothing until `offer` is first called, which happens after a
     /// successful `SyncReplication` call.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
@@ -76,8 +78,8 @@ impl Admission {
 
     /// Passes the admission version from a registry response to the tasks. Call this for every response, because a
     /// failed fetch is retried only after the next call.
-    pub fn offer(&self, version: u64, awaited_revision: u64, is_standby: bool) {
-        self.offered.send_replace(Offer { version, awaited_revision, is_standby });
+    pub(crate) fn offer(&self, offer: Offer) {
+        self.offered.send_replace(offer);
     }
 
     /// The last confirmed `awaited_revision`. A revision is confirmed once this instance enforces the revision's
@@ -95,7 +97,7 @@ impl Admission {
     pub async fn wait_for(&self, version: u64) {
         let mut applied = self.applied.clone();
         while !self.is_current(version) {
-            self.offer(version, 0, false);
+            self.offer(Offer { version, ..Offer::default() });
             if let Ok(Err(_)) = tokio::time::timeout(RETRY_PAUSE, applied.changed()).await {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -117,7 +119,7 @@ async fn follow(
         if publish.borrow().is_some_and(|applied| applied.version == requested) {
             // Confirm in this task, so that no other version can be applied between the check and the confirmation.
             let is_new = offer.awaited_revision != confirmed.load(Ordering::SeqCst);
-            if is_new && (offer.awaited_revision == 0 || is_enforced(&host, offer.is_standby).await) {
+            if is_new && (offer.awaited_revision == 0 || is_enforced(&host, offer).await) {
                 confirmed.store(offer.awaited_revision, Ordering::SeqCst);
             }
             continue;
@@ -139,11 +141,18 @@ async fn follow(
 
 /// Whether this instance has loaded the HBA rules that the agent wrote. A successful new connection proves that the
 /// rules are loaded, because the postmaster handles a pending reload before it accepts a connection. A primary must also
-/// be open, because its confirmation sends clients to it.
-async fn is_enforced(host: &Host, is_standby: bool) -> bool {
-    let is_in_role = is_standby || host.mode() == Mode::Primary;
+/// be open and serve the certificate that clients expect, because its confirmation sends clients to it.
+async fn is_enforced(host: &Host, offer: Offer) -> bool {
+    let is_in_role = offer.is_standby || host.mode() == Mode::Primary;
     if !is_in_role || host.hba().retry_writes().is_err() {
         return false;
+    }
+    if host.installation().kept_certificate().is_some() {
+        // A change of the certificate holds this lock until it has asked PostgreSQL to reload.
+        let _files = host.config_files().lock().await;
+        if host.members().kept_certificate().is_some() != offer.keeps_certificate {
+            return false;
+        }
     }
     let session = tokio::time::timeout(LOGIN_TIMEOUT, host.server().control("postgres")).await;
     matches!(session, Ok(Ok(_)))

@@ -220,7 +220,9 @@ impl ConfigFiles {
         }
         let _files = self.hba.update_lock.lock().await;
         let before = std::mem::replace(&mut *self.members.settings.lock(), wanted.clone());
-        let written = match (self.installation.has_data(), before.peers == wanted.peers) {
+        let is_only_conf =
+            before.peers == wanted.peers && before.keeps_certificate == wanted.keeps_certificate;
+        let written = match (self.installation.has_data(), is_only_conf) {
             (false, _) => Ok(()),
             (true, true) => self.write_conf(),
             (true, false) => self.configure(),

@@ -41,7 +41,7 @@ pub(crate) struct CertificateState {
 }
 
 impl Installation {
-    /// The server's own certificate, which it serves while its group has one member.
+    /// The server's own certificate, if it had one. `Members::kept_certificate` says whether it is served.
     pub(crate) fn kept_certificate(&self) -> Option<&KeptCertificate> {
         self.origin()?.certificate.as_ref()
     }

@@ -47,7 +47,8 @@ const GRANTS: &str = "GRANT CONNECT ON DATABASE postgres TO ctl_replicator; \
     GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
     pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO ctl_replicator";
 
-/// The settings that depend on an instance's role in its group. Empty for a group's only member.
+/// The settings that depend on an instance's role in its group. A group's only member has at most
+/// `keeps_certificate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberSettings {
     /// The other members.
@@ -57,6 +58,9 @@ pub struct MemberSettings {
     pub primary_slot_name: String,
     /// Whether this standby copies its primary's failover slots.
     pub syncs_slots: bool,
+    /// Whether a taken-over server serves its own certificate. `peers` does not show that, because it lacks the standbys
+    /// that are held back.
+    pub keeps_certificate: bool,
 }
 
 /// The instance's role and peers in its group.
@@ -105,7 +109,10 @@ impl Members {
 
     /// A taken-over server's own certificate, while the server serves it. With standbys, all members serve Reeve's.
     pub(crate) fn kept_certificate(&self) -> Option<&KeptCertificate> {
-        self.installation.kept_certificate().filter(|_| !self.has_standbys())
+        let settings = self.settings.lock();
+        self.installation
+            .kept_certificate()
+            .filter(|_| settings.keeps_certificate && settings.peers.is_empty())
     }
 
     pub fn current(&self) -> MemberSettings {

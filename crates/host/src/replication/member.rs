@@ -213,6 +213,7 @@ impl Member {
         MemberSettings {
             peers: self.topology().peer_names(),
             synchronous_standby_names: NO_STANDBY.to_owned(),
+            keeps_certificate: self.topology().keeps_certificate,
             ..MemberSettings::default()
         }
     }

@@ -159,6 +159,7 @@ impl Replicator {
         let host = Host::open_dir(settings, !is_alone, saved.topology.claim.clone(), tasks.clone()).await;
         let host = host.context("PostgreSQL did not start")?;
         if is_alone {
+            host.members().settings.lock().keeps_certificate = saved.topology.keeps_certificate;
             reverted::start_alone(&host, &positions).await.context("PostgreSQL did not start")?;
         }
         // A new standby starts with the settings for streams, so that it needs no restart later.

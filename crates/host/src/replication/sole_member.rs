@@ -43,10 +43,12 @@ impl Member {
     /// Removes the replication setup that is left over from when the group had standbys.
     async fn shed_standbys(&self, has_slots: &mut bool) -> Result<(), Error> {
         self.lease.release()?;
-        self.host.config_files().set_member_settings(MemberSettings::default()).await?;
+        let keeps_certificate = self.topology().keeps_certificate;
+        let settings = MemberSettings { keeps_certificate, ..MemberSettings::default() };
+        self.host.config_files().set_member_settings(settings).await?;
         if *has_slots {
             let mut session = self.host.server().control("postgres").await?;
-            *has_slots = !slots::maintain(&mut session, &[]).await?.is_settled;
+            *has_slots = !slots::maintain(&self.host, &mut session, &[]).await?.is_settled;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use tracing::{debug, info, warn};
 
 use super::member::Member;
 use super::topology::{Phase, Topology};
+use crate::admission::Offer;
 use crate::guard;
 
 /// The shortest call timeout. If one registry node does not respond, this leaves time to try another node before the
@@ -169,8 +170,12 @@ impl Exchange<'_> {
                 if answer.has_lease {
                     member.lease.renew(call.lease_start);
                 }
-                let is_standby = answer.topology.upstream.is_some();
-                member.admission.offer(answer.admission_version, answer.awaited_revision, is_standby);
+                member.admission.offer(Offer {
+                    version: answer.admission_version,
+                    awaited_revision: answer.awaited_revision,
+                    is_standby: answer.topology.upstream.is_some(),
+                    keeps_certificate: answer.topology.keeps_certificate,
+                });
                 if let Some(needed) = answer.needed_wal_mb {
                     member.host.members().set_needed_wal_mb(needed);
                 }

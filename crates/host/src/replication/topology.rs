@@ -47,6 +47,9 @@ pub(super) struct Topology {
     /// Set if the group's server was taken over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
+    /// The registry gives clients the CA of the taken-over server's own certificate, and not the cluster's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_certificate: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +122,7 @@ impl Topology {
             keep_data: wire.keep_data,
             forced_epoch: wire.forced_epoch,
             claim: (!claim.cluster_id.is_empty()).then_some(claim),
+            keeps_certificate: wire.keeps_certificate,
         })
     }
 

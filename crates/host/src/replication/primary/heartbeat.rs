@@ -117,7 +117,8 @@ impl Heartbeat {
             let (began, period) = (Instant::now(), self.member.lease.period());
             self.beat(&mut session).await?;
             self.member.note("heartbeat", Ok(()));
-            let slots = slots::maintain(&mut session, &self.member.topology().peer_names()).await;
+            let peers = self.member.topology().peer_names();
+            let slots = slots::maintain(&self.member.host, &mut session, &peers).await;
             if let Some(outcome) = self.member.note("slots", slots) {
                 self.lost_slots.extend(outcome.lost);
             }

@@ -101,7 +101,7 @@ impl Member {
         let topology = self.topology();
         self.host.config_files().set_member_settings(primary_settings(&topology)).await?;
         let mut session = self.host.server().control("postgres").await?;
-        slots::maintain(&mut session, &topology.peer_names()).await?;
+        slots::maintain(&self.host, &mut session, &topology.peer_names()).await?;
         let promoted = move |saved: &mut Saved| {
             (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
             // From now on, the other members must follow this member's WAL history.
@@ -366,6 +366,7 @@ fn primary_settings(topology: &Topology) -> MemberSettings {
     MemberSettings {
         peers: topology.peer_names(),
         synchronous_standby_names: topology.quorum.setting(),
+        keeps_certificate: topology.keeps_certificate,
         ..MemberSettings::default()
     }
 }

@@ -331,7 +331,7 @@ impl<'a> Supervisor<'a> {
         let mut session = host.server().control("postgres").await?;
         if self.follows {
             // Drop any slots left from this member's time as the primary. They would retain WAL for ever.
-            slots::maintain(&mut session, &[]).await?;
+            slots::maintain(host, &mut session, &[]).await?;
             let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
             // Report no error for `max_wal_senders`, because the agent itself may have lowered the setting. That
             // happens in a group that an earlier release created, when its last change stream is removed. The primary

@@ -119,9 +119,10 @@ async fn question(args: &Adopt, session: &Session) -> Result<v1::GetAdoptionPlan
 async fn only_shared_group(session: &Session) -> Result<String, Failure> {
     let groups = group::all(session, "").await?.groups;
     // A server that was given back leaves a fenced group behind.
-    let is_shared =
-        |group: &v1::Group| group.external.is_some() || (group.taken_over.is_some() && !group.fenced);
-    let names: Vec<String> = groups.into_iter().filter(is_shared).map(|group| group.name).collect();
+    let shared = groups
+        .into_iter()
+        .filter(|group| group.external.is_some() || (group.taken_over.is_some() && !group.fenced));
+    let names: Vec<String> = shared.map(|group| group.name).collect();
     let what = "no external or taken-over group was chosen";
     match names.as_slice() {
         [name] => Ok(name.clone()),

@@ -1,9 +1,10 @@
 -- Prints two lines of JSON: the settings, and all other facts. The settings are read before this script changes any.
 -- Over a socket, pg_settings shows 0 for the TCP settings, and it hides archive_command while archiving is off.
+-- The plan needs values with their units, which the column `setting` lacks.
 SELECT pg_catalog.jsonb_agg(s) FROM (
     SELECT pg_catalog.lower(name) AS name, source, coalesce(boot_val, '') AS boot,
         CASE WHEN name OPERATOR(pg_catalog.~) '^(tcp_|archive_command$)' THEN coalesce(reset_val, '')
-            ELSE setting END AS value
+            ELSE pg_catalog.current_setting(name) END AS value
     FROM pg_catalog.pg_settings) s;
 SET search_path = pg_catalog;
 SELECT json_build_object(
@@ -18,7 +19,8 @@ SELECT json_build_object(
             WHERE error IS NOT NULL AND NOT EXISTS (
                 SELECT FROM pg_settings s WHERE s.pending_restart AND lower(s.name) = lower(pg_file_settings.name))
         UNION ALL SELECT concat(current_setting('hba_file'), ':', line_number, ': ', error) FROM pg_hba_file_rules
-            WHERE error IS NOT NULL
+            -- A rule that has a type was loaded. Its error only says that it cannot match, as `hostssl` without TLS.
+            WHERE error IS NOT NULL AND type IS NULL
         UNION ALL SELECT concat(current_setting('ident_file'), ':', line_number, ': ', error)
             FROM pg_ident_file_mappings WHERE error IS NOT NULL),
     'standbys', ARRAY(

@@ -52,8 +52,9 @@ fn to_agent(journal: &mut Journal, agent: &Agent, caller: &dyn Caller) -> Result
         // The agent's unit waits for this target, which may take seconds. It starts even if the target fails.
         let _ = agent.control(&["start", "network-online.target"]);
         let is_running = journal.server.postmaster().is_some();
-        if is_running {
-            // Until now, the former rules would have applied to this superuser.
+        if journal.stage == Stage::Preparing {
+            // Until now, the former rules would have applied to this superuser. If the server has stopped meanwhile,
+            // this fails, because the agent could never log in.
             journal.server.execute("postgres", "ALTER ROLE ctl_agent LOGIN;")?;
         }
         journal.enter(Stage::Switching, agent.folder())?;

@@ -62,7 +62,10 @@ fn clients_that_verify_the_old_certificate_go_on() -> Result<()> {
     let verified = format!("{}?sslmode=verify-full&sslrootcert={}", server.url(SHOP), ca.display());
     ensure!(psql(&verified, COUNT)? == "100");
 
-    // The server's chain does not hold its root, so Reeve's clients could not verify it.
+    // Without the root in the server's chain, Reeve's clients could not verify it.
+    let file = ca.with_file_name("server.crt");
+    let chain = fs::read_to_string(&file)?;
+    fs::write(&file, chain.rsplit_once("-----BEGIN CERTIFICATE-----").context("no root")?.0)?;
     user.fails(&setup, 4, "--replace-certificate")?;
     user.ok(&format!("{setup} --certificate-ca {}", ca.display()))?;
     adopt(&user)?;

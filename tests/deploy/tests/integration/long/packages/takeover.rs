@@ -53,8 +53,10 @@ const OLD_STARTS: [&str; 3] = [
     DPKG_MAINTSCRIPT_NAME=prerm /var/lib/dpkg/info/postgresql-$version.prerm upgrade 99
     DPKG_MAINTSCRIPT_NAME=postinst /var/lib/dpkg/info/postgresql-$version.postinst configure 1",
 ];
-const CONFIGURATION: &str =
-    "find /etc/postgresql $data/*.conf -printf '%p %u:%g %m\\n' -type f -exec cat {} \\;";
+/// Sorted, because replacing a file can change its place in the folder.
+const CONFIGURATION: &str = r#"find /etc/postgresql $data/*.conf | sort | while read -r path; do
+        stat --format '%n %U:%G %a' "$path"; [ ! -f "$path" ] || cat "$path"
+    done"#;
 /// Gives the twin what was written, and compares the two servers.
 const COMPARE: &str = r#"systemctl stop job.timer job.service; pg_ctlcluster $version twin start
     sql -p 5433 -d shop1 -c "INSERT INTO sale SELECT generate_series(1001, $(tail -n 1 /root/written | cut -d ' ' -f 1))"

@@ -5,6 +5,11 @@ state=/var/lib/reeve
 
 log() { echo "$(date -u +%FT%TZ) entrypoint: $*" >&2; }
 
+print_error() {
+    echo "error: $*" >&2
+    return 1
+}
+
 # Unlike a plain sleep, it lets a trap run at once.
 pause() {
     sleep "$1" &

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Checks the backup store of a new or lost fleet, and adds it to a running one. Source common.sh, and call read_hosts, first.
+# Checks the backup store and the root key, and adds the store to a running fleet. Source common.sh, and call read_hosts, first.
 #
 #   REEVE_STORE_URL          the store; without it, none is added
 #   REEVE_STORE_OPTIONS      bucket options of `reeve backup store add`, separated by spaces
@@ -54,32 +54,59 @@ add_store() {
 
 # Fails, with the cause and the remedy on standard error, unless a fleet can be created or recovered here. Changes nothing.
 check_new_fleet() {
-    [ -n "${REEVE_STORE_URL:-}" ] || store_error "a new fleet needs a backup store. Set store.url (REEVE_STORE_URL)." || return
-    [ -s "$root_key" ] || store_error "the root key is missing. Create the Secret that rootKeySecret names, with the key root.key." \
+    [ -n "${REEVE_STORE_URL:-}" ] || print_error "a new fleet needs a backup store. Set store.url (REEVE_STORE_URL)." || return
+    [ -s "$root_key" ] || print_error "the root key is missing. Create the Secret that rootKeySecret names, with the key root.key." \
         "A new fleet's key comes from \`openssl rand -hex 32\`; a recovery needs the lost fleet's key." || return
     if [ "${REEVE_RECOVERY:-0}" = 0 ]; then check_empty_store; else plan_recovery >/dev/null; fi
 }
 
-store_error() {
-    echo "error: $*" >&2
-    return 1
+# read_store OPTIONS...: prints only errors. Returns 0 if the store is empty, and 4 if a fleet uses it.
+read_store() {
+    local store_options
+    store_options
+    { reeve cluster init --dry-run --dir "$(mktemp -u)" --name "$REEVE_CLUSTER" --regions "$REEVE_REGION" \
+        "$@" --store "$REEVE_STORE_URL" "${store_options[@]}" >/dev/null; } 2>&1
+}
+
+# check_existing_fleet HAS_BACKUP: whether the fleet has backed up its registry in this store, `true` or `false`.
+# It tries the keys instead of comparing them with those in use, so that new ones pass. Changes nothing.
+check_existing_fleet() {
+    local error errors code=0
+    error=$(read_store) || code=$?
+    if [ "$code" != 0 ] && [ "$code" != 4 ]; then
+        echo "$error" >&2
+        print_error "the store cannot be read. Check the values under \`store\`, and the keys in the Secret that store.secret names."
+        return
+    fi
+    [ "$code$1" != 0true ] ||
+        print_error "$REEVE_STORE_URL lacks this fleet's backups. Check the values under \`store\`, such as the endpoint." || return
+    echo "The store can be read with its Secret. Not checked: whether it can be written."
+    if [ ! -e "$root_key" ]; then
+        echo "Not checked: the root key, because its Secret is missing."
+    elif [ "$1" != true ]; then
+        echo "Not checked: the root key, because no backup of the registry is known in this store."
+    elif errors=$(mktemp) && [ -n "$(REEVE_RECOVERY_OPTIONS='' forecast_recovery 2>"$errors")" ]; then
+        echo "The root key opens the registry's backup in the store."
+    else
+        cat "$errors" >&2
+        print_error "the registry's backup cannot be opened with the key in the Secret that rootKeySecret names." \
+            "Put the fleet's root key or recovery key there. If you have just replaced that key, wait about ten seconds for the registry's next backup."
+    fi
 }
 
 check_empty_store() {
-    local error next code=0 store_options
-    store_options
-    error=$(reeve cluster init --dry-run --dir "$(mktemp -u)" --name "$REEVE_CLUSTER" --regions "$REEVE_REGION" \
-        --root-key "$root_key" --store "$REEVE_STORE_URL" "${store_options[@]}" 2>&1 >/dev/null) || code=$?
+    local error next code=0
+    error=$(read_store --root-key "$root_key") || code=$?
     case $code in
     0) ;;
     4)
         next=$(forecast_recovery 2>/dev/null | jq "$recovery_functions next_recovery")
-        store_error "$REEVE_STORE_URL holds another fleet's backups. For a new fleet, choose an empty store.url." \
+        print_error "$REEVE_STORE_URL holds another fleet's backups. For a new fleet, choose an empty store.url." \
             "If that fleet is gone for good, recover it: put its root key in the Secret, and set recovery: ${next:-1}."
         ;;
     *)
         echo "$error" >&2
-        store_error "the root key or the store cannot be used. Check the values under \`store\`, and both Secrets."
+        print_error "the root key or the store cannot be used. Check the values under \`store\`, and both Secrets."
         ;;
     esac
 }
@@ -122,7 +149,7 @@ plan_recovery() {
     rm "$errors"
     if [ -z "$plan" ]; then
         echo "$error" >&2
-        store_error "no fleet can be read from $REEVE_STORE_URL. Check the values under \`store\`, and that the root key is" \
+        print_error "no fleet can be read from $REEVE_STORE_URL. Check the values under \`store\`, and that the root key is" \
             "the lost fleet's. For a new fleet, set recovery: 0." || return
     fi
     major=$(psql --version 2>/dev/null | grep -oE '[0-9]+' | head -1)
@@ -139,7 +166,7 @@ plan_recovery() {
             ([.tenants[].from_group] as $with_tenants | pairs($new)
                 | select(IN(.name; $with_tenants[]) and .postgres and (.postgres | tostring) != $major and $sets and ($sets[.to].ownImage | not))
                 | "\(.name) ran PostgreSQL \(.postgres), and the image has \($major). Set groups.\(.to | key).image to an image with PostgreSQL \(.postgres).")
-        )' <<<"$plan") || store_error "the forecast of the recovery cannot be read" || return
-    [ -z "$refusal" ] || store_error "$refusal" || return
+        )' <<<"$plan") || print_error "the forecast of the recovery cannot be read" || return
+    [ -z "$refusal" ] || print_error "$refusal" || return
     echo "$plan"
 }

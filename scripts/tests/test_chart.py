@@ -218,10 +218,10 @@ class Chart(unittest.TestCase):
 
     def test_the_check_sees_the_store_as_the_admin_pod_does_and_needs_no_object_of_the_release(self) -> None:
         admin, check = variables(self.full, "StatefulSet/reeve-admin"), variables(self.full, "Job/reeve-check")
-        self.assertEqual({name for name in check if check[name] != admin.get(name)}, {"REEVE_SETS"})
+        self.assertEqual({name for name in check if check[name] != admin.get(name)}, {"REEVE_SETS", "REEVE_FLEET"})
         options = "--endpoint https://minio.storage.svc:9000 --s3-region eu --instance-role --virtual-hosted"
         self.assertEqual((check["REEVE_STORE_OPTIONS"], check["REEVE_RECOVERY"]), (options, "2"))
-        for kind in ["ServiceAccount", "Role", "RoleBinding", "Job"]:
+        for kind in ["ServiceAccount", "Role", "RoleBinding", "ConfigMap"]:
             annotations = self.full[f"{kind}/reeve-check"]["metadata"]["annotations"]
             self.assertEqual(annotations["helm.sh/hook"], "pre-install,pre-upgrade,pre-rollback")
         self.assertEqual(self.full["ServiceAccount/reeve-check"]["metadata"]["annotations"]["role"], "backups")
@@ -232,17 +232,28 @@ class Chart(unittest.TestCase):
         differing = {name for name, one in of_kind(changed, "StatefulSet").items() if one != self.plain[name]}
         self.assertEqual(differing, {"StatefulSet/reeve-admin"})
         revision = variables(changed, "StatefulSet/reeve-admin")["REEVE_REVISION"]
-        for job in ["Job/reeve-apply", "Job/reeve-wait"]:
-            self.assertEqual(pods(changed)[job]["metadata"]["annotations"]["reeve/revision"], revision)
+        self.assertEqual(pods(changed)["Job/reeve-apply"]["metadata"]["annotations"]["reeve/revision"], revision)
         modes = [variables(one, "Job/reeve-apply").get("REEVE_FLEET") for one in (self.plain, changed, self.full)]
         self.assertEqual(modes, [None, "file", "image"])
 
-    def test_the_fleet_file_arrives_unchanged_and_a_rollback_does_not_apply_it(self) -> None:
-        self.assertEqual(self.full["ConfigMap/reeve-fleet"]["data"], {"fleet.yaml": FLEET})
-        self.assertEqual(container(self.full, "Job/reeve-apply")["args"], ["--reason", "release 7"])
-        self.assertEqual(self.full["Job/reeve-wait"]["metadata"]["annotations"]["helm.sh/hook"], "post-rollback")
-        self.assertNotIn("REEVE_FLEET", variables(self.full, "Job/reeve-wait"))
-        self.assertEqual(len(pods(self.full)["Job/reeve-wait"]["spec"]["containers"]), 1)
+    def test_the_check_gets_the_same_fleet_file_as_the_job_that_applies_it(self) -> None:
+        for job, name in [("Job/reeve-apply", "reeve-fleet"), ("Job/reeve-check", "reeve-check")]:
+            self.assertEqual(self.full[f"ConfigMap/{name}"]["data"], {"fleet.yaml": FLEET})
+            self.assertIn({"name": "fleet-file", "configMap": {"name": name}}, pods(self.full)[job]["spec"]["volumes"])
+            self.assertEqual(container(self.full, job)["args"], ["--reason", "release 7"])
+            self.assertEqual(container(self.full, job)["envFrom"][0]["secretRef"]["name"], "alerts")
+            self.assertEqual(container(self.full, job, 1)["image"], "portal:7")
+
+    def test_a_rollback_has_one_job_which_needs_no_fleet_file(self) -> None:
+        hooks = {
+            name: one["metadata"]["annotations"]["helm.sh/hook"] for name, one in of_kind(self.full, "Job").items()
+        }
+        job = "Job/reeve-check-rollback"
+        others = {"Job/reeve-check": "pre-install,pre-upgrade", "Job/reeve-apply": "post-install,post-upgrade"}
+        self.assertEqual(hooks, others | {job: "pre-rollback"})
+        self.assertEqual(variables(self.full, job)["REEVE_ROLLBACK"], "reeve")
+        self.assertNotIn("REEVE_FLEET", variables(self.full, job))
+        self.assertEqual(len(pods(self.full)[job]["spec"]["containers"]), 1)
 
     def test_the_copy_takes_names_as_text_and_reports_its_result(self) -> None:
         source = Path(self.enterContext(tempfile.TemporaryDirectory()), "it's $HOME; *")

@@ -1,4 +1,4 @@
-"""Runs the chart's check against stand-ins for the Kubernetes API, the store's check and the image's programs."""
+"""Runs the chart's check against stand-ins for the Kubernetes API and the image's programs."""
 
 import json
 import os
@@ -13,8 +13,14 @@ from typing import Any
 CONTAINER = Path(__file__).resolve().parents[2] / "deploy/container"
 STAND_INS = {
     "kubernetes/api.sh": 'kube() { [ "$1" = GET ] && cat "$FILES/${2##*/}" 2>/dev/null || return "${API_STATUS:-4}"; }',
-    "store.sh": 'check_new_fleet() { echo "checked the store"; return "${STORE_STATUS:-0}"; }',
-    "bin/reeve": '#!/bin/sh\necho "{\\"version\\": \\"$RELEASE\\"}"',
+    "bin/reeve": """#!/bin/sh
+case $1 in
+version) echo "{\\"version\\": \\"$RELEASE\\"}" ;;
+apply) cat "$2/fleet.yaml" >&2 && exit "${APPLY_STATUS:-5}" ;;
+cluster) exit "${STORE_STATUS:-4}" ;;
+# A running fleet fails the dry run, but its report shows that the key is right.
+recover) [ -n "$WRONG_KEY" ] || echo '{"cluster": "main", "region": "local", "old_groups": [], "tenants": []}'; exit 4 ;;
+esac""",
     "bin/psql": '#!/bin/sh\necho "psql (PostgreSQL) $POSTGRES (Debian 15.14-0+deb12u1)"',
 }
 OURS = {"app.kubernetes.io/part-of": "reeve"}
@@ -28,6 +34,7 @@ class Namespace:
         self.sets: dict[str, dict[str, Any]] = {}
         self.claims: dict[str, dict[str, Any]] = {}
         self.groups: dict[str, dict[str, Any]] = {}
+        self.pod: dict[str, Any] = {}
         self.state: dict[str, Any] | None = {
             "format": 1,
             "cluster": "main",
@@ -35,6 +42,7 @@ class Namespace:
             "release": "0.5.2",
             "nodes": 3,
             "stores": ["s3://backups/reeve"],
+            "registry_stores": ["s3://backups/reeve"],
             "groups": self.groups,
         }
         self.env = {
@@ -109,7 +117,7 @@ class Namespace:
         return self
 
     def empty(self) -> "Namespace":
-        return self.delete_sets().delete_claims().forget()
+        return self.delete_sets().delete_claims().forget().given(STORE_STATUS="0")
 
     def lose_registry(self) -> "Namespace":
         return self.delete_sets().delete_claims("reeve-")
@@ -231,7 +239,15 @@ class Check(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         shutil.copytree(CONTAINER, self.folder, dirs_exist_ok=True)
-        (self.folder / "bin").mkdir()
+        for script in self.folder.rglob("*.sh"):
+            text = script.read_text(encoding="utf-8")
+            for path in ["=/etc/reeve", "=/var/lib/reeve"]:
+                text = text.replace(path, f"={self.folder}")
+            script.write_text(text.replace("fleet=/fleet", f"fleet={self.folder}/copied"), encoding="utf-8")
+        for name in ["bin", "key", "fleet", "copied"]:
+            (self.folder / name).mkdir()
+        (self.folder / "key/root.key").write_text("key", encoding="utf-8")
+        (self.folder / "fleet/fleet.yaml").write_text("the file's problems", encoding="utf-8")
         for name, text in STAND_INS.items():
             (self.folder / name).write_text(text, encoding="utf-8")
             (self.folder / name).chmod(0o755)
@@ -241,17 +257,20 @@ class Check(unittest.TestCase):
         for name, response in namespace.responses().items():
             if name != missing:
                 Path(files, name).write_text(json.dumps(response), encoding="utf-8")
+        Path(files, "job").write_text(json.dumps(namespace.pod), encoding="utf-8")
+        (self.folder / "copied/fleet.yaml").unlink(missing_ok=True)
         path = f"{self.folder}/bin:{os.environ['PATH']}"
         env = namespace.env | {"PATH": path, "FILES": files, "REEVE_SETS": json.dumps(namespace.wanted)}
+        env |= {"TMPDIR": files, "HOSTNAME": "job"}
         script = self.folder / "kubernetes/check.sh"
         return subprocess.run([script], env=env, capture_output=True, text=True, check=False, timeout=60)
 
-    def test_safe_values_pass_and_only_a_new_fleet_has_its_store_checked(self) -> None:
+    def test_safe_values_pass(self) -> None:
         for name, change in (NEW | FITTING).items():
             with self.subTest(name):
                 ran = self.check(change(Namespace()))
                 self.assertEqual((ran.returncode, ran.stderr), (0, ""))
-                self.assertEqual("checked the store" in ran.stdout, name in NEW)
+                self.assertEqual("no fleet yet" in ran.stdout, name in NEW)
 
     def test_each_harmful_change_is_refused_with_its_remedy(self) -> None:
         for index, (text, change) in enumerate(REFUSED):
@@ -272,7 +291,50 @@ class Check(unittest.TestCase):
 
     def test_a_new_fleet_with_an_unusable_store_is_refused(self) -> None:
         ran = self.check(Namespace().empty().given(STORE_STATUS="1"))
-        self.assertEqual((ran.returncode, ran.stderr), (1, "Nothing was changed.\n"))
+        self.assertEqual((ran.returncode, ran.stdout), (1, ""))
+        self.assertIn("the store cannot be used", ran.stderr)
+
+    def test_wrong_keys_of_an_existing_fleet_stop_an_upgrade_and_never_fit(self) -> None:
+        for text, env in [
+            ("the store cannot be read", {"STORE_STATUS": "1"}),
+            ("lacks this fleet's backups", {"STORE_STATUS": "0"}),
+            ("cannot be opened with the key", {"WRONG_KEY": "yes"}),
+        ]:
+            for rollback, code in [("", 1), ("reeve", 0)]:
+                with self.subTest(text, rollback=rollback):
+                    ran = self.check(Namespace().given(REEVE_ROLLBACK=rollback, **env))
+                    self.assertEqual((ran.returncode, "The values fit" in ran.stdout), (code, False))
+                    self.assertIn(text, ran.stderr)
+
+    def test_a_root_key_that_cannot_be_tried_is_not_checked(self) -> None:
+        self.assertIn("The root key opens", self.check(Namespace()).stdout)
+        runs = [
+            self.check(one.given(WRONG_KEY="yes"))
+            for one in (Namespace().record(registry_stores=[]), Namespace().forget())
+        ]
+        (self.folder / "key/root.key").unlink()
+        for ran in [*runs, self.check(Namespace())]:
+            self.assertEqual((ran.returncode, "Not checked: the root key" in ran.stdout), (0, True), ran.stderr)
+
+    def test_a_refused_rollback_says_how_to_unblock_helm(self) -> None:
+        remedy = "kubectl -n fleet delete secret --selector owner=helm,name=ehr,status=pending-rollback\n"
+        for rollback in ["ehr", ""]:
+            ran = self.check(Namespace().recover().given(REEVE_ROLLBACK=rollback))
+            self.assertEqual((ran.returncode, ran.stderr.endswith(remedy)), (1, bool(rollback)), ran.stderr)
+
+    def test_a_mistake_in_the_fleet_file_is_refused(self) -> None:
+        for namespace in (Namespace(), Namespace().empty()):
+            ran = self.check(namespace.given(REEVE_FLEET="file"))
+            self.assertEqual((ran.returncode, "Not checked: whether the registry" in ran.stdout), (0, True), ran.stderr)
+            ran = self.check(namespace.given(APPLY_STATUS="2"))
+            self.assertEqual((ran.returncode, ran.stderr), (1, "the file's problems\nNothing was changed.\n"))
+
+    def test_an_image_that_cannot_copy_is_refused(self) -> None:
+        namespace = Namespace().given(REEVE_FLEET="image")
+        state = {"terminated": {"exitCode": 128, "message": "sh: not found"}}
+        namespace.pod = {"status": {"containerStatuses": [{"name": "copy", "state": state}]}}
+        ran = self.check(namespace)
+        self.assertEqual((ran.returncode, "fleet.image: sh: not found" in ran.stderr), (1, True), ran.stderr)
 
 
 if __name__ == "__main__":

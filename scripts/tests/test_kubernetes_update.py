@@ -291,7 +291,14 @@ class Loop(unittest.TestCase):
         self.assertIn("group set-member db db-0 --zone us-ashburn-1 ", self.calls)
         self.assertIsNone(self.written("secrets/reeve-apply-invitations")["ended"])
         db = {"members": ["db-0", "db-1", "db-2"], "databases": 2, "fenced": False, "healthy": True, "postgres": 15}
-        fleet = {"cluster": "main", "region": "local", "release": "0.5.0", "nodes": 1, "stores": ["s3://b"]}
+        fleet = {
+            "cluster": "main",
+            "region": "local",
+            "release": "0.5.0",
+            "nodes": 1,
+            "stores": ["s3://b"],
+            "registry_stores": ["s3://b"],
+        }
         state = json.loads(self.written("configmaps/reeve-state")["state.json"])
         self.assertEqual(state, {"format": 1, **fleet, "groups": {"db": db}})
 
@@ -358,7 +365,7 @@ class Loop(unittest.TestCase):
                 self.admin(db, answers)
                 self.assertEqual("remove-member db db-2 --confirm db-2" in self.calls, is_removed)
 
-    def test_the_job_applies_only_after_done_and_never_in_a_rollback(self) -> None:
+    def test_the_job_applies_only_after_done_and_only_with_a_file(self) -> None:
         for state, fleet, code, applies in [
             ("done", "file", 0, True),
             ("done", "", 0, False),
@@ -369,7 +376,9 @@ class Loop(unittest.TestCase):
             with self.subTest(state=state, fleet=fleet):
                 status = base64.b64encode(json.dumps({"state": state, "message": "the reason"}).encode()).decode()
                 answers = {"reeve-apply-invitations": {"data": {"job.status": status, "job": "dG9rZW4="}}}
-                ran = self.run_script("kubernetes/apply.sh", answers, HOSTNAME="job", REEVE_FLEET=fleet, REEVE_NODES="n")
+                ran = self.run_script(
+                    "kubernetes/apply.sh", answers, HOSTNAME="job", REEVE_FLEET=fleet, REEVE_NODES="n"
+                )
                 self.assertEqual((ran.returncode, "reeve apply" in self.calls), (code, applies), ran.stderr)
                 self.assertIn("the reason", ran.stderr)
 

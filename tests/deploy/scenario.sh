@@ -5,6 +5,8 @@
 # The stages keep their files in DIR/logs/work, so a later run continues there. Exit 3: it cannot run here.
 set -euo pipefail
 shopt -s inherit_errexit
+# The pods' user must be able to read the files that go into an image.
+umask 022
 
 [ $# -ge 2 ] || { sed -n 's/^#   /usage: /p' "$0" >&2 && exit 2; }
 self=$(realpath "$0")

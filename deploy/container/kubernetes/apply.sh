@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Entrypoint of the Jobs reeve-apply and reeve-wait. It prints the admin pod's progress until that is done, and then
+# Entrypoint of the Job reeve-apply. It prints the admin pod's progress until that is done, and then
 # applies the fleet's file. Arguments go to `reeve apply`.
 #
-#   REEVE_FLEET   `file`; `image`, if the container `copy` also fills /fleet; or unset, to only wait
+#   REEVE_FLEET   see fleet-file.sh; without it, the Job only waits
 #   REEVE_NODES   the registry's addresses, separated by commas
 set -euo pipefail
 here=$(dirname "$0")/..
@@ -10,11 +10,10 @@ here=$(dirname "$0")/..
 source "$here/common.sh"
 # shellcheck source=deploy/container/publish.sh
 source "$here/publish.sh"
+# shellcheck source=deploy/container/kubernetes/fleet-file.sh
+source "$here/kubernetes/fleet-file.sh"
 trap 'exit 143' TERM
 umask 077
-
-fleet=/fleet
-given=/etc/reeve/fleet/fleet.yaml
 
 stop() { log "error: $*" && exit 1; }
 
@@ -38,21 +37,11 @@ wait_for_admin() {
     done
 }
 
-gather_files() {
-    if [ "$REEVE_FLEET" = image ]; then
-        [ -s "$fleet/.copied" ] || log "waiting for the files from fleet.image"
-        until [ -s "$fleet/.copied" ]; do pause 1; done
-        [ "$(<"$fleet/.copied")" = 0 ] || stop "the files were not copied from fleet.image; see the log of the container copy"
-    fi
-    [ -e "$given" ] || return 0
-    [ ! -e "$fleet/fleet.yaml" ] || stop "fleet.file is set, and fleet.image has a fleet.yaml too; keep only one of them"
-    cp "$given" "$fleet/fleet.yaml"
-}
-
 wait_for_admin
 [ -n "${REEVE_FLEET:-}" ] || exit 0
 # The token expires, so it is used before any further wait.
 until token=$(published reeve-apply "$HOSTNAME"); do pause 1; done
 reeve --quiet cluster enroll --token-file /dev/stdin --name reeve-apply --nodes "$REEVE_NODES" <<<"$token" >/dev/null
 gather_files
+log "the chart's other values are in effect. What follows concerns only the fleet's file"
 exec reeve apply "$fleet" "$@"

@@ -14,6 +14,7 @@ include "fleet";
   release: (if $is_updating then $old.release // ([.cluster.nodes[].program_version // empty] | min) else $release end),
   nodes: ([.cluster.nodes[] | pod_of_node | select(is_pod_of($fleet.registry))] | unique | length),
   stores: [$stores.stores[].url],
+  registry_stores: [$stores.stores[] | select((.registry_backups.newest_time // "") != "").url],
   groups: ($groups | map(. as $group | {key: .name, value: {
     members: [.members[].name],
     databases,

@@ -1,8 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2016,SC2034
 # Follows docs/guides/kubernetes.md, from the installation to the recovery, while an application writes.
 
-stages=(images install laptop tenants application migration drain kill upgrade group volume restart refusals reinstall client
-    delete recover)
+stages=(images install laptop tenants application migration drain kill upgrade group volume restart refusals keys reinstall
+    client delete recover rollback)
 
 stage_images() {
     local previous=${REEVE_LAST_RELEASE_BIN_DIR:-$REEVE_BIN_DIR}
@@ -241,10 +241,41 @@ stage_refusals() {
     set_values '.groups["reeve-db"] = null | .registry.nodes = 1'
     refused "the values lack the group reeve-db, which still has databases"
     grep -qF '`registry.nodes` cannot be lowered' refusal
+    cp accepted.json test.json
+
+    cp fleet.yaml accepted.yaml
+    echo '  - {slug: typo, region_polcy: {home: vn}}' >>fleet.yaml
+    set_values '.groups["reeve-db-b"].members = 3'
+    refused region_polcy
+    mv accepted.yaml fleet.yaml
     mv accepted.json test.json
     expect "the StatefulSets" "$before" "$(k get statefulsets -o json | jq -c '[.items[].spec]')"
     # Helm would uninstall only the objects of the refused values.
     deploy
+}
+
+# set_key SECRET KEY FILE
+set_key() { k patch secret "$1" --type merge --patch "$(jq -Rs --arg key "$2" '{data: {($key): @base64}}' "$3")"; }
+check_has_logged() { k logs job/reeve-check >check.log && cat check.log && grep -qF -- "$1" check.log; }
+
+stage_keys() {
+    local before
+    before=$(uids_of reeve-admin)
+    openssl rand -hex 32 >wrong.key
+    # Accepted values that differ would replace the admin pod.
+    set_values '.lease = "16s"'
+    set_key reeve-store secret.key wrong.key
+    refused "the store cannot be read"
+    set_key reeve-store secret.key secret.key
+    set_key reeve-root-key root.key wrong.key
+    refused "cannot be opened with the key"
+    set_key reeve-root-key root.key root.key
+    expect "the admin pod" "$before" "$(uids_of reeve-admin)"
+
+    admin key rotate
+    deploy
+    check_has_logged "The root key opens"
+    check_rows
 }
 
 stage_reinstall() {
@@ -299,4 +330,20 @@ stage_recover() {
     check_client
     forward_ports
     reeve key check root.key
+}
+
+stage_rollback() {
+    local revision
+    # Helm keeps a refused revision, and can roll back to it.
+    set_values '.recovery = 2'
+    refused "holds a fleet with"
+    revision=$(helm -n reeve history reeve -o json | jq -e 'last.revision')
+    set_values 'del(.recovery)'
+    ! helm -n reeve rollback reeve "$revision" || fail "the rollback was not refused"
+    k logs job/reeve-check-rollback >check.log
+    grep -F "$(block "$reference" "Roll back" sh)" check.log
+    play "$reference" "Roll back"
+    deploy
+    helm -n reeve rollback reeve "$(helm -n reeve history reeve -o json | jq -e 'last.revision')"
+    helm -n reeve history reeve -o json | holds 'last.status == "deployed"'
 }

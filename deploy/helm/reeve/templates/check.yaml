@@ -30,18 +30,32 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [list]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
 ---
 {{ include "reeve.roleBinding" $own }}
+{{- include "reeve.fleetConfigMap" $own }}
+{{- range $name, $hooks := dict "reeve-check" "pre-install,pre-upgrade" "reeve-check-rollback" "pre-rollback" }}
+{{- /* A rollback applies no fleet file, so it must not need the old one's image or secrets. */}}
+{{- $hasFile := eq $name "reeve-check" }}
+{{- with $ }}
 ---
 # Refuses values that would lose something, before Helm changes any object.
-{{ include "reeve.job" (dict "root" $ "name" "reeve-check" "hooks" $hooks "account" "reeve-check" "emptyDirs" "data,tmp") }}
+{{ include "reeve.job" (dict "root" $ "name" $name "hooks" $hooks "account" "reeve-check" "emptyDirs" "data,tmp,fleet") }}
       containers:
         - name: check
           image: {{ include "reeve.image" . | quote }}
           command: [/usr/local/lib/reeve/kubernetes/check.sh]
+          {{- if $hasFile }}{{ include "reeve.fleetInputs" . | nindent 10 }}{{ end }}
           env:
             {{- include "reeve.fleetEnv" . | nindent 12 }}
             - { name: REEVE_SETS, value: {{ toJson $sets | quote }} }
+            {{- if $hasFile }}
+            {{- include "reeve.fleetMode" . | nindent 12 }}
+            {{- else }}
+            - { name: REEVE_ROLLBACK, value: {{ quote .Release.Name }} }
+            {{- end }}
             - name: POD_IP
               valueFrom:
                 fieldRef: { fieldPath: status.podIP }
@@ -52,6 +66,10 @@ rules:
             - { name: tmp, mountPath: /tmp }
             {{- include "reeve.keyMounts" . | nindent 12 }}
             {{- include "reeve.items" $admin.extraVolumeMounts | nindent 12 }}
+        {{- if $hasFile }}
+            {{- include "reeve.fleetMounts" . | nindent 12 }}
+        {{- include "reeve.copyContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: data
           emptyDir: {}
@@ -59,4 +77,7 @@ rules:
           emptyDir: {}
         {{- include "reeve.keyVolumes" . | nindent 8 }}
         {{- include "reeve.items" $admin.extraVolumes | nindent 8 }}
+        {{- if $hasFile }}{{ include "reeve.fleetVolumes" $own | nindent 8 }}{{ end }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -18,7 +18,7 @@
 {{- if regexMatch `-r[0-9]+$` $name }}
 {{- fail (printf "groups.%s: the chart adds -rN itself after a recovery; give the name without it" $name) }}
 {{- end }}
-{{- if regexMatch `^reeve-(admin|registry|api|apply|check|wait|pool(-.*)?)$` $name }}
+{{- if regexMatch `^reeve-(admin|registry|api|apply|check(-rollback)?|pool(-.*)?)$` $name }}
 {{- fail (printf "groups.%s: the chart uses this name itself; choose another" $name) }}
 {{- end }}
 {{- end }}

@@ -16,6 +16,7 @@ use reeve_cli_core::failure::Failure;
 use reeve_domain::takeover::{INHERITED_DIR, Origin, Plan};
 use reeve_storage::files::{AtomicWrite, rename};
 
+use super::debian;
 use super::manager::DebianCluster;
 use super::server::Server;
 use super::survey::{Surveyed, digest};
@@ -130,11 +131,7 @@ fn set_start_conf(server: &Server, file: &Path, text: Option<&str>) -> Result<()
         write(file, text.as_bytes())?;
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
     };
-    let folder = file.parent().unwrap_or(file);
-    match server.owner.run(|| Ok(checks::writable(folder).is_ok()))? {
-        true => server.owner.run(set),
-        false => Ok(set()?),
-    }
+    debian::in_folder(server, file, set)
 }
 
 /// The SHA-256 of the inherited settings and rules.

@@ -16,11 +16,17 @@ use super::agent::Agent;
 use super::failpoint::{self, Failpoint};
 use super::journal::{Journal, Stage};
 use super::server::literal;
-use super::{Report, files, obstacle, switch, units};
+use super::{Report, debian, files, obstacle, switch, units};
 use crate::layout::lock_folder;
 
 const OWN_ROLES: &str = include_str!("own_roles.sql");
 const DROP_CANARY: &str = include_str!("drop_canary.sql");
+const LEFTOVERS: &str = include_str!("leftovers.sql");
+const LIST_LEFTOVERS: &str = "SELECT coalesce(jsonb_agg(jsonb_build_array(datname, datallowconn) ORDER BY datname), '[]') FROM leftover;";
+const DROP_LEFTOVERS: &str = "SELECT format('ALTER DATABASE %I IS_TEMPLATE false', datname), \
+    format('DROP DATABASE %I WITH (FORCE)', datname) FROM leftover \\gexec\n";
+const HAS_ROWS: &str = "SELECT EXISTS (SELECT FROM pg_class WHERE relkind IN ('r', 'm') AND oid >= 16384 \
+    AND pg_relation_size(oid) > 0) OR EXISTS (SELECT FROM pg_largeobject_metadata);";
 const DISOWN: &str = include_str!("disown.sql");
 const DROP_ROLES: &str = "\\if :has_roles\nDROP ROLE :roles;\n\\endif\n";
 const SLOTS: &str = "SELECT coalesce(jsonb_agg(jsonb_build_array(slot_name, slot_type) ORDER BY slot_name), '[]') \
@@ -35,7 +41,7 @@ pub struct GiveBack {
 
 #[derive(Deserialize)]
 struct Databases {
-    used: Vec<String>,
+    used: Vec<(String, bool)>,
     owned: Vec<String>,
 }
 
@@ -101,7 +107,8 @@ impl GiveBack {
         if !server.is_reeves() {
             return Ok(report);
         }
-        for file in files::origin(server).former_files.keys().filter(|file| !file.exists()) {
+        let missing = files::origin(server).former_files.into_keys().filter(|file| !file.exists());
+        for file in missing.chain(journal.manager.debian.as_ref().and_then(debian::missing_original)) {
             let what = format!("the former configuration file {} is missing", file.display());
             report.obstacles.push(obstacle(what, "put the file back"));
         }
@@ -123,6 +130,35 @@ impl GiveBack {
         Ok(report)
     }
 
+    /// Adds the databases that Reeve has left behind to the report, except those of `tenants`, the ids of the group's
+    /// tenants. Changes nothing.
+    pub fn check_leftovers(&self, tenants: &[&str], report: &mut Report) -> Result<(), Failure> {
+        let (journal, server) = (&self.journal, &self.journal.server);
+        if !self.has_joined || self.has_begun() {
+            return Ok(());
+        }
+        if !server.is_ready() {
+            let what = "the databases that Reeve has left behind are dropped; they were not checked, because the \
+                server is not running";
+            report.consequences.push(Kind::BackupLoss.because(what.to_owned()));
+            return Ok(());
+        }
+        let found = with_roles(journal, "postgres", &format!("{LEFTOVERS}{LIST_LEFTOVERS}"))?;
+        let found: Vec<(String, bool)> =
+            serde_json::from_str(&found).context("reading the server's databases")?;
+        let is_empty = |name: &str| server.execute(name, HAS_ROWS).is_ok_and(|answer| answer == "f");
+        let leftovers: Vec<(String, bool)> = found
+            .into_iter()
+            .filter(|(name, _)| !tenants.contains(&name.as_str()))
+            .map(|(name, is_open)| {
+                let may_hold_rows = !is_open || !is_empty(&name);
+                (name, may_hold_rows)
+            })
+            .collect();
+        report_leftovers(&leftovers, report);
+        Ok(())
+    }
+
     pub fn run(mut self, caller: &dyn Caller) -> Result<(), Failure> {
         let (agent, folder) = (&self.agent, self.agent.folder());
         if !self.has_begun() {
@@ -134,12 +170,12 @@ impl GiveBack {
         failpoint::at(Failpoint::Cleaning);
         caller.info("the server runs with its former configuration; removing Reeve's roles and files");
 
-        let journal = &self.journal;
-        drop_roles(journal, caller).map_err(|failure| {
+        drop_roles(&mut self.journal, folder, caller).map_err(|failure| {
             failure
                 .doing("the server runs as before, but still has Reeve's roles")
                 .fix("correct that, and run the command again")
         })?;
+        let journal = &self.journal;
         let suffix = format!("given-back-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
         // Without its drop-in, only the missing configuration keeps the agent from starting.
         agent.retire(&suffix)?;
@@ -154,12 +190,18 @@ impl GiveBack {
     }
 }
 
-fn drop_roles(journal: &Journal, caller: &dyn Caller) -> Result<(), Failure> {
+/// Runs a script after `own_roles.sql`.
+fn with_roles(journal: &Journal, database: &str, script: &str) -> Result<String, Failure> {
     let claim = if journal.stays_external { String::new() } else { format!(", group {}", journal.group) };
     let kept = if journal.had_audit_role { "ctl_audit" } else { "" };
     let roles = format!("SELECT {} AS claim, '{kept}' AS kept \\gset\n{OWN_ROLES}", literal(&claim));
-    let run = |database: &str, script: &str| journal.server.execute(database, &format!("{roles}{script}"));
-    let databases = run("postgres", DROP_CANARY)?;
+    journal.server.execute(database, &format!("{roles}{script}"))
+}
+
+/// Drops Reeve's databases, and then its roles.
+fn drop_roles(journal: &mut Journal, folder: &Path, caller: &dyn Caller) -> Result<(), Failure> {
+    close_again(journal, folder)?;
+    let databases = with_roles(journal, "postgres", &format!("{LEFTOVERS}{DROP_LEFTOVERS}{DROP_CANARY}"))?;
     let Databases { used, owned } =
         serde_json::from_str(&databases).context("reading the server's databases")?;
     if !owned.is_empty() {
@@ -168,10 +210,45 @@ fn drop_roles(journal: &Journal, caller: &dyn Caller) -> Result<(), Failure> {
             some_names(&owned)
         ));
     }
-    for database in &used {
-        run(database, DISOWN)?;
+    for (database, is_open) in &used {
+        if !is_open {
+            journal.opened = Some(database.clone());
+            journal.enter(Stage::Cleaning, folder)?;
+            allow_connections(journal, database, true)?;
+        }
+        let disowned = with_roles(journal, database, DISOWN);
+        close_again(journal, folder)?;
+        disowned?;
     }
-    run("postgres", &format!("{DISOWN}{DROP_ROLES}")).map(drop)
+    with_roles(journal, "postgres", &format!("{DISOWN}{DROP_ROLES}")).map(drop)
+}
+
+fn close_again(journal: &mut Journal, folder: &Path) -> Result<(), Failure> {
+    if let Some(database) = journal.opened.take() {
+        allow_connections(journal, &database, false)?;
+        journal.enter(Stage::Cleaning, folder)?;
+    }
+    Ok(())
+}
+
+fn allow_connections(journal: &Journal, database: &str, is_allowed: bool) -> Result<(), Failure> {
+    let script = format!(
+        "SELECT format('ALTER DATABASE %I ALLOW_CONNECTIONS {is_allowed}', datname) FROM pg_database \
+         WHERE datname = {} \\gexec\n",
+        literal(database)
+    );
+    journal.server.execute("postgres", &script).map(drop)
+}
+
+/// Names every database that is dropped. Each has a name, and whether it may hold rows.
+fn report_leftovers(leftovers: &[(String, bool)], report: &mut Report) {
+    for (name, may_hold_rows) in leftovers {
+        let what = format!("the database {name}, which Reeve has left behind, is dropped");
+        match may_hold_rows {
+            true => report.consequences.push(Kind::BackupLoss.because(format!("{what} with its rows"))),
+            false => report.changes.push(format!("{what}; it is empty")),
+        }
+    }
 }
 
 /// PostgreSQL refuses to start if a slot needs a higher `wal_level`. Each slot has a name and a type.
@@ -209,6 +286,18 @@ mod tests {
         for (wal_level, names) in [("logical", None), ("replica", Some("b")), ("minimal", Some("a, b"))] {
             let found = slots_in_the_way(&slots, wal_level);
             assert_eq!(found.as_ref().and_then(|found| found.what.rsplit("slots ").next()), names);
+        }
+    }
+
+    #[test]
+    fn dropping_a_leftover_is_a_consequence_only_if_it_may_hold_rows() {
+        for (may_hold_rows, changes, consequences) in [(true, 0, 1), (false, 1, 0)] {
+            let mut report = Report::default();
+            report_leftovers(&[("t_1_old_2".to_owned(), may_hold_rows)], &mut report);
+            assert_eq!((report.changes.len(), report.consequences.len()), (changes, consequences));
+            let mut lines =
+                report.changes.iter().chain(report.consequences.iter().map(|one| &one.description));
+            assert!(lines.all(|line| line.contains("t_1_old_2")));
         }
     }
 

@@ -59,6 +59,9 @@ impl Stage {
 pub(super) struct Journal {
     pub format: u64,
     pub stage: Stage,
+    /// A closed database that giving back has opened, and must close again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub opened: Option<String>,
     pub group: String,
     pub agent: String,
     /// The agent's state folder.

@@ -8,11 +8,13 @@
 //! command continues from the journal.
 
 pub(crate) mod agent;
+mod debian;
 mod failpoint;
 mod files;
 pub mod give_back;
 mod journal;
 mod manager;
+mod more_settings;
 mod owner;
 mod server;
 mod survey;
@@ -187,6 +189,18 @@ impl Takeover {
 
         let mut plan = takeover::plan(&surveyed.survey, &request(target, &journal, &agent)?);
         plan.origin.former_files.clone_from(&surveyed.former_files);
+        let mut more = more_settings::changes(&surveyed.survey.settings, &journal.server.data_dir);
+        if let Some(cluster) = &journal.manager.debian {
+            more.push(debian::change(cluster));
+            plan.obstacles.extend(debian::obstacles(&journal.server, cluster));
+            // The agent reports a former file that differs from this digest.
+            if let Some(digest) = plan.origin.former_files.get_mut(&debian::conf_file(cluster)) {
+                *digest = survey::digest(debian::stand_in(&journal.server, cluster).as_bytes());
+            }
+        }
+        let kept =
+            plan.changes.split_off(plan.changes.iter().take_while(|line| !line.starts_with("kept:")).count());
+        plan.changes.extend(more.into_iter().chain(kept));
         let paths = Paths::of(&journal.server, &plan.origin, &surveyed.survey.tablespaces);
         let report = Report {
             changes: plan.changes.clone(),

@@ -9,7 +9,7 @@ use super::agent::Agent;
 use super::failpoint::{self, Failpoint};
 use super::journal::{Journal, Stage};
 use super::server::Server;
-use super::{POLL, files, units};
+use super::{POLL, debian, files, units};
 use crate::process::systemctl;
 
 /// How long the agent may take to start the postmaster, and a ready server to admit the superuser.
@@ -74,6 +74,7 @@ fn to_agent(journal: &mut Journal, agent: &Agent, caller: &dyn Caller) -> Result
     files::activate(server)?;
     if let Some(cluster) = &journal.manager.debian {
         files::disable(server, cluster)?;
+        debian::shield(server, cluster)?;
     }
     failpoint::at(Failpoint::Active);
     agent.start()?;
@@ -136,6 +137,7 @@ pub(super) fn back(journal: &Journal, agent: &Agent) -> Result<(), Failure> {
         server.stop()?;
         failpoint::at(Failpoint::GivingBack);
         if let Some(cluster) = &journal.manager.debian {
+            debian::unshield(server, cluster)?;
             files::enable(server, cluster)?;
         }
         files::deactivate(server)?;

@@ -81,6 +81,8 @@ pub async fn run(args: GiveBackArgs, session: &Session) -> Result<(), Failure> {
     if let Some(group) = host.group() {
         leaving = check_group(group, &host, &mut report, admin).await?;
     }
+    let ids: Vec<&str> = leaving.iter().map(|one| one.tenant.id.as_str()).collect();
+    host.check_leftovers(&ids, &mut report)?;
     let data_dir = host.data_dir().display().to_string();
     if args.trial.dry_run {
         let would = format!("the server in {data_dir} would be given back");

@@ -55,6 +55,37 @@ fn giving_back_undoes_a_preparation_without_a_restart() -> Result<()> {
 }
 
 #[test]
+fn giving_back_drops_what_a_move_left_and_keeps_a_closed_template_closed() -> Result<()> {
+    let (server, dir) = (without_tls()?, test_folder()?);
+    let user = User(dir.path());
+    take_over_and_adopt(&user, &server)?;
+    let _spare = join(&user, &invitation("spare", "spare")?, "spare")?;
+    user.ok(&format!("tenant seal {SHOP} --force"))?;
+    let move_away = format!("tenant move {SHOP} --to spare --offline --allow-no-pitr");
+    wait("the other group to be ready", || user.ok(&format!("{move_away} --dry-run")))?;
+    user.ok(&move_away)?;
+    let administer = |statement: &str| server.administer("postgres", statement);
+    administer("CREATE DATABASE mould IS_TEMPLATE true")?;
+    server.administer("mould", "CREATE TABLE kept (); GRANT SELECT ON kept TO ctl_dump")?;
+    administer("ALTER DATABASE mould ALLOW_CONNECTIONS false")?;
+
+    let left = administer("SELECT datname FROM pg_database WHERE datname ~ '_old_'")?;
+    ensure!(!left.is_empty(), "the move left no database");
+    user.fails(GIVE_BACK, 4, &left)?;
+    user.ok(&format!("{GIVE_BACK} --accept-backup-loss"))?;
+    let reeves = administer(
+        "SELECT datname FROM pg_database WHERE datname ~ '^(t|ctl)_' \
+         UNION SELECT rolname FROM pg_roles WHERE rolname ~ '^(t|ctl)_'",
+    )?;
+    ensure!(reeves.is_empty(), "these remain: {reeves}");
+    ensure!(
+        administer("SELECT datistemplate, datallowconn FROM pg_database WHERE datname = 'mould'")? == "t|f"
+    );
+    ensure!(sql(&user, SHOP, COUNT)? == "100");
+    Ok(())
+}
+
+#[test]
 fn clients_that_verify_the_old_certificate_go_on() -> Result<()> {
     let (server, dir) = (OldServer::start(Options::default())?, test_folder()?);
     let (user, setup) = (User(dir.path()), server.setup_words()?);

@@ -53,6 +53,22 @@ const OLD_STARTS: [&str; 3] = [
     DPKG_MAINTSCRIPT_NAME=prerm /var/lib/dpkg/info/postgresql-$version.prerm upgrade 99
     DPKG_MAINTSCRIPT_NAME=postinst /var/lib/dpkg/info/postgresql-$version.postinst configure 1",
 ];
+/// Each must fail.
+const OLD_TOOLS: [&str; 8] = [
+    "pg_dropcluster $version main",
+    "pg_dropcluster --stop $version main",
+    "as_postgres pg_dropcluster --stop $version main",
+    "pg_renamecluster $version main other",
+    "pg_upgradecluster $version main",
+    "pg_ctlcluster $version main stop",
+    "pg_ctlcluster $version main restart",
+    // What `apt purge` runs. It comes to `main` before `twin`.
+    "mkdir -p /var/cache/debconf; DPKG_MAINTSCRIPT_PACKAGE=postgresql-$version DEBIAN_FRONTEND=noninteractive \
+    DPKG_MAINTSCRIPT_NAME=postrm /var/lib/dpkg/info/postgresql-$version.postrm purge",
+];
+/// Without the settings that PostgreSQL computes, and those of libraries.
+const SETTINGS: &str =
+    r#"sql -c "SELECT name, setting FROM pg_settings WHERE context <> 'internal' AND name !~ '[.]'""#;
 /// Sorted, because replacing a file can change its place in the folder.
 const CONFIGURATION: &str = r#"find /etc/postgresql $data/*.conf | sort | while read -r path; do
         stat --format '%n %U:%G %a' "$path"; [ ! -f "$path" ] || cat "$path"
@@ -80,8 +96,18 @@ fn a_stock_debian_server_is_taken_over_restored_to_a_time_and_given_back() -> Re
 
         host.sh(INSTALL)?;
         as_user(&host, "cp -r /srv/migrations .")?;
+        let setup = format!("{SUDO} reeve setup --store /mnt/backups/taken --allow-same-disk --take-over");
+        let (settings, plan) = (sh(&host, SETTINGS)?, host.sh(&format!("{setup} --dry-run"))?);
         sh(&host, START_WRITER)?;
-        host.sh(&format!("{SUDO} reeve setup --store /mnt/backups/taken --allow-same-disk --take-over"))?;
+        host.sh(&setup)?;
+        for line in sh(&host, SETTINGS)?.lines().filter(|line| !settings.lines().any(|old| old == *line)) {
+            let (name, value) = line.split_once('|').unwrap_or_default();
+            let is_listed = plan.lines().any(|change| {
+                change.contains(name)
+                    && (!name.starts_with("max_") || change.contains(&format!("to '{value}'")))
+            });
+            ensure!(is_listed, "the dry run does not list {line}: {plan}");
+        }
         as_user(
             &host,
             "reeve schema push app migrations; reeve tenant adopt --databases 'shop*' --schema-version 1",
@@ -119,14 +145,30 @@ fn debian_cannot_start_the_server(host: &Sandbox) -> Result<()> {
         sh(host, start)?;
         ensure!(sh(host, POSTMASTERS)? == postmaster, "`{start}` changed the postmaster");
     }
+    debians_tools_refuse(host, "online")?;
+    ensure!(sh(host, "as_postgres psql -XAtc 'SHOW port'; as_postgres pg_dumpall -g >/dev/null")? == "5432");
     // Now no lock file protects the data folder.
     host.sh("systemctl stop reeve-agent")?;
     for start in OLD_STARTS {
         sh(host, start)?;
         ensure!(sh(host, POSTMASTERS)?.is_empty(), "`{start}` started the server");
     }
+    debians_tools_refuse(host, "down")?;
     host.sh("systemctl start reeve-agent")?;
     is_run_by(host, "reeve-agent.service").map(drop)
+}
+
+fn debians_tools_refuse(host: &Sandbox, status: &str) -> Result<()> {
+    let listed = sh(host, "pg_lsclusters --no-header $version main")?;
+    ensure!(listed.split_whitespace().nth(3) == Some(status), "{listed}");
+    let state = || sh(host, &format!("{POSTMASTERS}\nls $data/PG_VERSION; find /etc/postgresql | sort"));
+    let before = state()?;
+    for tool in OLD_TOOLS {
+        let output = sh(host, &format!("({tool}) 2>&1 || echo refused"))?;
+        ensure!(output.contains("run-by-reeve-agent") && output.ends_with("refused"), "`{tool}`: {output}");
+        ensure!(state()? == before, "`{tool}` changed the cluster");
+    }
+    Ok(())
 }
 
 fn restore_to_a_time(host: &Sandbox) -> Result<()> {

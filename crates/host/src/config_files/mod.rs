@@ -83,6 +83,7 @@ impl ConfigFiles {
     pub(crate) fn configure(&self) -> Result<(), Error> {
         let (settings, owner) = (&self.installation.settings, &self.installation.owner);
         self.installation.read_layer()?;
+        self.installation.save_agent_values()?;
         self.installation.drop_former_auto_conf()?;
         self.install_tls()?;
         self.write_conf()?;
@@ -166,7 +167,7 @@ impl ConfigFiles {
             listen: &settings.listen,
             port: settings.port,
             socket_dir: &settings.socket_dir,
-            max_connections: settings.max_connections,
+            max_connections: self.installation.max_connections(),
             layer: layer.as_deref(),
             has_standbys: self.members.has_standbys(),
             managed,

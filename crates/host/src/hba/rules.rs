@@ -303,7 +303,7 @@ impl HbaRules {
         hba::render(
             &tenants,
             &blocked,
-            &settings.default_cidrs,
+            &self.installation.default_cidrs(),
             &settings.own_address(),
             &settings.standbys.from,
             &self.members.replication_hba_lines(),
@@ -427,7 +427,7 @@ impl HbaRules {
     /// The ranges that a tenant with this allowlist may connect from. An empty allowlist means the default ranges.
     /// The addresses of the agent's own probes are always included.
     pub fn allowed_ranges(&self, listed: &[Cidr]) -> Vec<Cidr> {
-        let from = if listed.is_empty() { &self.installation.settings.default_cidrs } else { listed };
+        let from = if listed.is_empty() { self.installation.default_cidrs() } else { listed.to_vec() };
         from.iter().chain(&self.own_ranges).cloned().collect()
     }
 

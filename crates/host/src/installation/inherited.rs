@@ -13,6 +13,7 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use reeve_database::Error;
 use reeve_domain::takeover::{FORMAT, FORMER_DIR, INHERITED_DIR, Inherited, Origin, is_owned};
+use reeve_domain::values::Cidr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -27,6 +28,8 @@ use crate::disk::read_if_there;
 
 /// While this file exists in the folder `former`, the agent may start PostgreSQL and the former service may not.
 const ACTIVE: &str = "active";
+/// The file in the inherited folder that holds [`AgentValues`].
+const AGENT_VALUES: &str = "agent.json";
 
 /// The names with which Reeve marks its databases and roles on a taken-over server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +50,17 @@ pub(crate) struct Layer {
     pub socket_dirs: Vec<String>,
     /// The former socket directories that do not exist and cannot be created. PostgreSQL would not start with them.
     pub missing_socket_dirs: Vec<String>,
+    /// Set on a member that was cloned from the taken-over server.
+    pub agent_values: Option<AgentValues>,
+}
+
+/// What the takeover derived from the server, and put into the original host's agent.toml. An invitation does not
+/// carry these values, so they reach the other members with the data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AgentValues {
+    format: u32,
+    max_connections: u32,
+    default_cidrs: Vec<Cidr>,
 }
 
 /// The state of a taken-over server.
@@ -136,12 +150,41 @@ impl Installation {
         self.layer()?.settings.get(name).cloned()
     }
 
+    /// `max_connections`, unless the group sets it. All members of a taken-over group use the original host's value.
+    pub(crate) fn max_connections(&self) -> u32 {
+        self.layer().unwrap_or_default().max_connections(self.settings.max_connections)
+    }
+
+    /// The allowed ranges for a tenant with an empty allowlist.
+    pub(crate) fn default_cidrs(&self) -> Vec<Cidr> {
+        self.layer().unwrap_or_default().default_cidrs(&self.settings.default_cidrs)
+    }
+
+    /// On the original host, saves the values that its clones must have too.
+    pub(crate) fn save_agent_values(&self) -> io::Result<()> {
+        if self.origin().is_none() {
+            return Ok(());
+        }
+        let values = AgentValues {
+            format: FORMAT,
+            max_connections: self.settings.max_connections,
+            default_cidrs: self.settings.default_cidrs.clone(),
+        };
+        let path = self.settings.data_dir.join(INHERITED_DIR).join(AGENT_VALUES);
+        self.owner.file(&path, &serde_json::to_vec_pretty(&values)?)
+    }
+
     /// Reads the former configuration again. A clone or a rewind brings the primary's, and an operator may edit it.
     pub(crate) fn read_layer(&self) -> Result<(), Error> {
         let Some(taken_over) = &self.taken_over else {
             return Ok(());
         };
-        let mut layer = Layer::read(&self.settings.data_dir.join(INHERITED_DIR))?;
+        let folder = self.settings.data_dir.join(INHERITED_DIR);
+        let mut layer = Layer::read(&folder)?;
+        // On the original host, agent.toml decides, and the file may be older.
+        if taken_over.origin.is_none() {
+            layer.agent_values = AgentValues::read(&folder)?;
+        }
         let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let mut known = vec![real(&self.settings.socket_dir)];
         for name in taken_over.origin.iter().flat_map(|origin| &origin.socket_dirs) {
@@ -189,7 +232,25 @@ impl Installation {
     }
 }
 
+impl AgentValues {
+    fn read(folder: &Path) -> Result<Option<AgentValues>, Error> {
+        let path = folder.join(AGENT_VALUES);
+        let bytes = read_if_there(&path).map_err(|error| unreadable(&path, error))?;
+        bytes.map(|bytes| parse(&path, &bytes)).transpose()
+    }
+}
+
 impl Layer {
+    fn max_connections(&self, own: u32) -> u32 {
+        self.agent_values.as_ref().map_or(own, |values| values.max_connections)
+    }
+
+    /// This member's own ranges, and then the original host's.
+    fn default_cidrs(&self, own: &[Cidr]) -> Vec<Cidr> {
+        let original = self.agent_values.iter().flat_map(|values| &values.default_cidrs);
+        own.iter().chain(original.filter(|cidr| !own.contains(cidr))).copied().collect()
+    }
+
     fn read(folder: &Path) -> Result<Layer, Error> {
         let read = |name: &str| {
             let path = folder.join(name);
@@ -266,6 +327,32 @@ mod tests {
                 (Ok(opened), Ok(is_taken_over)) => assert_eq!(opened.is_some(), is_taken_over, "{files:?}"),
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 _ => panic!("{files:?}, {is_claimed}: expected {expected:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_clone_has_the_original_hosts_connection_limit_and_adds_its_networks() {
+        let cidrs = |text: &str| text.split(' ').map(|one| Cidr::parse(one).unwrap()).collect::<Vec<_>>();
+        let saved = |limit: u32, cidrs: &str| {
+            format!(r#"{{"format":1,"max_connections":{limit},"default_cidrs":[{cidrs}]}}"#)
+        };
+        for (file, expected) in [
+            (None, Ok((300, "10.77.0.0/24"))),
+            (Some(saved(80, r#""127.0.0.1/32","10.77.0.0/24""#)), Ok((80, "10.77.0.0/24 127.0.0.1/32"))),
+            (Some(saved(520, "")), Ok((520, "10.77.0.0/24"))),
+            (Some(saved(80, r#""everyone""#)), Err("agent.json")),
+            (Some(r#"{"format":99}"#.to_owned()), Err("format 99")),
+        ] {
+            let files: Vec<_> = file.iter().map(|text| (AGENT_VALUES, text.as_str())).collect();
+            match (AgentValues::read(folder_with(&files).path()), expected) {
+                (Ok(agent_values), Ok((limit, ranges))) => {
+                    let layer = Layer { agent_values, ..Layer::default() };
+                    assert_eq!(layer.max_connections(300), limit, "{file:?}");
+                    assert_eq!(layer.default_cidrs(&cidrs("10.77.0.0/24")), cidrs(ranges), "{file:?}");
+                }
+                (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
+                _ => panic!("{file:?}: expected {expected:?}"),
             }
         }
     }

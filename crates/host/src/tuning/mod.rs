@@ -139,7 +139,7 @@ impl Tuning {
     pub(crate) fn limits_to_raise(&self, control: &ControlFile) -> Vec<RaisedLimit> {
         let mut values = self.installation.layer().map(|layer| layer.settings.clone()).unwrap_or_default();
         values.extend(self.tuned_values());
-        let connections = self.installation.settings.max_connections.to_string();
+        let connections = self.installation.max_connections().to_string();
         values.entry("max_connections".to_owned()).or_insert(connections);
         values.extend(self.installation.altered_settings());
         control.limits_above(&values)

@@ -1,6 +1,7 @@
 //! Records when each old login of an unsealed tenant last had a session. PostgreSQL keeps no time of the last login, so
 //! the primary's agent samples the sessions once a second. PostgreSQL's count of a database's sessions reveals those that
-//! were shorter, but not their logins. The records are in memory only, so a new agent begins a new watch.
+//! were shorter, but not their logins. On a server that Reeve runs, the log names those logins. The records are in
+//! memory only, so a new agent begins a new watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -114,6 +115,9 @@ async fn sample(hosting: &Hosting) -> Result<(), Error> {
     // A login that is refused has no sessions, even if it is still needed.
     sightings.databases.retain(|tenant, _| !hosting.is_blocked(tenant));
     sightings.note(sample, Stamp(jiff::Timestamp::now().as_millisecond().unsigned_abs()));
+    if let Some(host) = hosting.own() {
+        sightings.note_logged(&host.auditing().old_logins.lock());
+    }
     Ok(())
 }
 
@@ -169,6 +173,13 @@ impl Sightings {
                 sessions,
             };
             self.logins.insert(key, sighting);
+        }
+    }
+
+    /// Adds the sessions in PostgreSQL's log. It also has roles that are not old logins, such as a pooler's.
+    fn note_logged(&mut self, logged: &BTreeMap<(TenantId, String), Stamp>) {
+        for (key, sighting) in &mut self.logins {
+            sighting.last_seen = sighting.last_seen.max(logged.get(key).copied());
         }
     }
 
@@ -245,6 +256,26 @@ mod tests {
         assert!(sightings.list(Some(&TenantId::from_random(2))).is_empty());
         sightings.note(Sample { logins: Vec::new(), databases: BTreeMap::new() }, Stamp(105_000));
         assert!(sightings.list(None).is_empty(), "the tenant was sealed");
+    }
+
+    #[test]
+    fn a_session_between_two_samples_is_seen_in_the_log() {
+        let mut sightings = Sightings::default();
+        // The time of each sample, its sessions, the role and time in the log, and the expected last sighting.
+        for (at, sessions, (role, logged), last_seen) in [
+            (10, 0, ("pooler", 9), None),
+            (12, 0, ("app", 11), Some(11)),
+            (13, 1, ("app", 11), Some(13)),
+            (15, 0, ("app", 14), Some(14)),
+            (16, 0, ("pooler", 16), Some(14)),
+        ] {
+            note(&mut sightings, at, sessions, SessionCounts::default());
+            let key = (TenantId::from_random(1), role.to_owned());
+            sightings.note_logged(&BTreeMap::from([(key, Stamp(logged * 1_000))]));
+            let listed = sightings.list(None);
+            assert_eq!(listed.len(), 1);
+            assert_eq!(listed[0].last_seen_time.map(|time| time.seconds), last_seen, "at {at}");
+        }
     }
 
     #[test]

@@ -251,6 +251,7 @@ impl Collector {
         }
         names::learn_from(&auditing.names, batch.lines.iter().flatten());
         let has_crashed = note_incidents(batch.lines.iter().flatten(), auditing);
+        note_old_logins(batch.lines.iter().flatten(), auditing);
         let mut errors = Vec::new();
         for line in batch.lines {
             match line {
@@ -326,6 +327,16 @@ fn note_incidents<'a>(lines: impl Iterator<Item = &'a Line>, auditing: &Auditing
         }
     }
     has_crashed
+}
+
+/// Notes when each old login last had a session, however short. Reading a line again changes nothing.
+fn note_old_logins<'a>(lines: impl Iterator<Item = &'a Line>, auditing: &Auditing) {
+    for line in lines.filter(|line| line.is_login_or_logout()) {
+        if let Some(tenant) = auditing.databases.tenant_of_old_login(line) {
+            let at = Stamp(line.time_ms.unsigned_abs());
+            auditing.old_logins.lock().insert((tenant, line.user.clone()), at);
+        }
+    }
 }
 
 /// Splits records into small groups that each cover a single day.

@@ -125,6 +125,14 @@ impl Line {
         self.error_severity == "FATAL" || self.func_name == "log_disconnections"
     }
 
+    /// Whether the line reports the start or the end of a session whose client has authenticated.
+    pub(super) fn is_login_or_logout(&self) -> bool {
+        match self.func_name.as_str() {
+            "PerformAuthentication" => matches!(self.event(), Event::Authorized(_)),
+            other => other == "log_disconnections",
+        }
+    }
+
     pub(crate) fn is_logging_in(&self) -> bool {
         matches!(self.ps.as_str(), "authentication" | "startup")
     }

@@ -119,6 +119,8 @@ pub struct Auditing {
     pub crashes: Mutex<CrashLog>,
     /// The databases in which a change of an index has failed. The health check removes each one that it checks.
     pub failed_index_changes: Mutex<HashSet<String>>,
+    /// When the log last showed a foreign role's session in an adopted database, by tenant and role.
+    pub old_logins: Mutex<BTreeMap<(TenantId, String), Stamp>>,
 }
 
 #[derive(Default)]

@@ -603,4 +603,20 @@ fn on_a_taken_over_server_only_what_concerns_a_tenant_is_recorded() {
         let found: Vec<_> = records.iter().map(|one| (one.action.as_str(), one.tenant_id.as_str())).collect();
         assert_eq!(found, expected, "{role} in {database}: {sql}");
     }
+
+    for (role, database, source, severity, is_seen) in [
+        ("old", "shop", "postinit.c:PerformAuthentication", "LOG", true),
+        ("old", "shop", "postgres.c:log_disconnections", "LOG", true),
+        ("old", "shop", "auth.c:auth_failed", "FATAL", false),
+        ("old", "wiki", "postinit.c:PerformAuthentication", "LOG", false),
+        (APP, "shop", "postinit.c:PerformAuthentication", "LOG", false),
+    ] {
+        member.auditing.old_logins.lock().clear();
+        member.write(&mut session(role, database), source, "", json!({"error_severity": severity}));
+        member.collect();
+        let seen = member.auditing.old_logins.lock().pop_first();
+        let seen = seen.map(|((tenant, role), at)| (tenant.to_string(), role, at));
+        let expected = (TENANT.to_owned(), role.to_owned(), Stamp(member.time_ms.unsigned_abs()));
+        assert_eq!(seen, is_seen.then_some(expected), "{role} in {database}: {source}");
+    }
 }

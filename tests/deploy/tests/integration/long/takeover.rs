@@ -18,6 +18,8 @@ use crate::takeover::GIVE_BACK;
 
 const GROUP: &str = "local-1";
 const COUNT: &str = "SELECT count(*) FROM sale";
+const LIMITS: &str = "SELECT current_setting('max_connections'), current_setting('max_worker_processes'), \
+    current_setting('max_prepared_transactions'), current_setting('max_locks_per_transaction')";
 
 #[test]
 fn the_same_command_finishes_after_a_kill_at_any_point() -> Result<()> {
@@ -109,7 +111,20 @@ fn a_restore_by_time_works_with_tablespaces_and_never_writes_into_one() -> Resul
 fn a_standby_gets_the_tablespace_and_the_first_host_becomes_the_primary_again() -> Result<()> {
     let (server, dir) = (without_tls()?, test_folder()?);
     let user = User(dir.path());
-    take_over_and_adopt(&user, &server)?;
+    user.ok(&format!("{} --allow 127.0.0.1,10.77.0.0/24", server.setup_words()?))?;
+    adopt(&user)?;
+    // This session is much shorter than the time between two of the agent's samples.
+    psql(&server.url(SHOP), COUNT)?;
+    wait("the old login to have been seen", || {
+        let logins = user.json(&format!("tenant get {SHOP}"))?["adoption"]["old_logins"].take();
+        ensure!(
+            list(&logins).any(|one| one["role"] == SHOP && !text(&one["last_seen_time"]).is_empty()),
+            "{logins}"
+        );
+        Ok(())
+    })?;
+    let limits = || sql(&user, SHOP, LIMITS);
+    let limits_before = limits()?;
     let invite = invitation("db2", GROUP)?;
     user.fails(&invite, 4, "--accept-old-urls")?;
     let _standby = join(&user, &format!("{invite} --accept-old-urls"), "db2")?;
@@ -139,9 +154,17 @@ fn a_standby_gets_the_tablespace_and_the_first_host_becomes_the_primary_again() 
         "the former primary took a write"
     );
     sql(&user, SHOP, "INSERT INTO sale VALUES (101)")?;
+    ensure!(limits()? == limits_before, "the standby has other limits than {limits_before}");
+    // The standby's invitation does not name this network.
+    let rules = fs::read_to_string(dir.path().join("db2/postgres/pg_hba.conf"))?;
+    ensure!(
+        rules.contains(" 10.77.0.0/24 scram-sha-256"),
+        "the standby refuses the tenants' network: {rules}"
+    );
 
     user.ok(&format!("group switchover {GROUP} --to {first}"))?;
     ensure!(ready()? == first);
+    ensure!(limits()? == limits_before, "the first host has lost its limits {limits_before}");
     ensure!(psql(&server.url(SHOP), COUNT)? == "101");
     psql(&server.url(FOREIGN), "INSERT INTO invoice VALUES (3, 10)").map(drop)
 }

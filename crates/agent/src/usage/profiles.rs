@@ -48,9 +48,13 @@ async fn until<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>
 
 async fn read_all(server: &Server, tenants: &[TenantId], deadline: Instant) -> Vec<SharedProfile> {
     // The admin account's values stand in for each tenant's, because a dry run must not admit the dump role.
-    let Some(inherited) = until(deadline, server_settings::read(server)).await else {
+    let Some(mut inherited) = until(deadline, server_settings::read(server)).await else {
         return Vec::new();
     };
+    let Some(custom) = until(deadline, profile::custom::without_values(server)).await else {
+        return Vec::new();
+    };
+    inherited.extend(custom);
     let mut reads = Vec::new();
     for tenant in tenants {
         reads.push(until(deadline, read(server, tenant)));

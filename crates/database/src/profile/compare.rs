@@ -28,7 +28,9 @@ pub async fn differences(
     let copy = sqlx::query_scalar(catalog::QUERY).bind(target.get_database().unwrap_or_default());
     let copy: String = copy.fetch_one(&mut session).await?;
     let _ = session.close().await;
-    Ok(between((&source, &source_values), (&catalog::parse(&copy)?, &values::read_at(target).await?)))
+    let names: Vec<String> = source_values.keys().filter(|name| name.contains('.')).cloned().collect();
+    let copy_values = values::read_at(target, &names).await?;
+    Ok(between((&source, &source_values), (&catalog::parse(&copy)?, &copy_values)))
 }
 
 /// Each side is a profile, and the values that its sessions get.
@@ -43,7 +45,11 @@ fn between(
         differences.push(format!("the locale is {new}, not {old}"));
     }
     for (name, old) in source_values {
-        if let Some(new) = copy_values.get(name).filter(|new| !semantics::is_same(name, old, new)) {
+        if name.contains('.') {
+            if source.own(name).is_none() && copy_values.get(name) != Some(old) {
+                differences.push(format!("the setting {name} differs"));
+            }
+        } else if let Some(new) = copy_values.get(name).filter(|new| !semantics::is_same(name, old, new)) {
             differences.push(format!("{name} is '{new}', not '{old}'"));
         }
     }
@@ -83,6 +89,11 @@ mod tests {
         let zone = |zone: &str| DatabaseSettings::from([("timezone".to_owned(), zone.to_owned())]);
         let source = profile("C", "one");
         assert!(between((&source, &zone("UTC")), (&source, &zone("Etc/UTC"))).is_empty());
+        let motto = |text: &str| DatabaseSettings::from([("app.motto".to_owned(), text.to_owned())]);
+        assert!(between((&source, &motto("a")), (&source, &motto("a"))).is_empty());
+        for copy in [motto("A"), DatabaseSettings::new()] {
+            assert_eq!(between((&source, &motto("a")), (&source, &copy)), ["the setting app.motto differs"]);
+        }
         assert_eq!(
             between((&source, &zone("Asia/Tokyo")), (&profile("C.UTF-8", "two"), &zone("UTC"))),
             [

@@ -8,6 +8,7 @@
 
 mod catalog;
 mod compare;
+pub mod custom;
 mod extras;
 mod locale;
 pub(crate) mod settings;
@@ -71,9 +72,12 @@ pub async fn obstacles(server: &Server, tenant: &TenantId, profile: &Profile) ->
     if let Some(locale) = locale {
         obstacles.extend(locale::choose(server, locale).await?.obstacle);
     }
-    let unusual = inherited.iter().filter(|(name, value)| !semantics::is_default(name, value));
+    let (missing, secrets) = custom::missing(server, inherited).await?;
+    obstacles.extend(secrets);
+    let unusual =
+        inherited.iter().filter(|(name, value)| !name.contains('.') && !semantics::is_default(name, value));
     let mut wanted = settings.clone();
-    wanted.extend(unusual.map(|(name, value)| Setting::of_database(name, value)));
+    wanted.extend(unusual.chain(&missing).map(|(name, value)| Setting::of_database(name, value)));
     obstacles.extend(settings::sort(server, server.is_adopted(tenant), &wanted).await?.obstacles);
     obstacles.extend(extras::obstacles(server, tenant, extras).await?);
     Ok(obstacles)
@@ -178,9 +182,11 @@ pub async fn keep_values(
     let mut wanted = Vec::new();
     for (name, value) in inherited {
         let value = semantics::effective(name, current.own(name), value);
-        if !current.decides(name)
-            && here.get(name).is_some_and(|here| !semantics::is_same(name, here, &value))
-        {
+        let differs = match name.contains('.') {
+            true => !custom::is_withheld(&value) && here.get(name) != Some(&value),
+            false => here.get(name).is_some_and(|here| !semantics::is_same(name, here, &value)),
+        };
+        if differs && !current.decides(name) {
             wanted.push(Setting::of_database(name, &value));
         }
     }

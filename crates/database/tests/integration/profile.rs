@@ -9,6 +9,7 @@ use crate::fixture::{ADMIN, Postgres, Tenant, run};
 
 as_both_accounts!(
     a_value_is_set_only_where_the_server_differs,
+    a_custom_setting_of_the_server_is_kept_unless_it_is_a_secret,
     half_of_a_date_style_keeps_its_other_half,
     what_a_server_cannot_take_is_named_and_left_out
 );
@@ -73,6 +74,41 @@ async fn a_value_is_set_only_where_the_server_differs(postgres: &Postgres) {
     database_settings::catch_up(server, &tenant.spec).await.unwrap();
     let now = profile::read_catalog(server, &id, id.as_str()).await.unwrap();
     assert_eq!(own(&now), ["TimeZone=Asia/Tokyo", "lock_timeout=9s", "work_mem=5MB"]);
+}
+
+async fn a_custom_setting_of_the_server_is_kept_unless_it_is_a_secret(postgres: &Postgres) {
+    let (server, tenant) = (&postgres.server, postgres.tenant().await);
+    let id = &tenant.spec.id;
+    postgres
+        .as_operator(
+            "ALTER ROLE ALL SET app.motto = 'It''s'; ALTER ROLE ALL SET app.org = ''; \
+             ALTER ROLE ALL SET app.jwt_secret = 'hunter2'; ALTER ROLE ALL SET plpgsql.print_strict_params = on",
+        )
+        .await;
+    roles::admit_dump(server, id.as_str()).await.unwrap();
+    let read = profile::read(server, id, id.as_str()).await.unwrap();
+    let names: Vec<&String> = read.inherited.keys().filter(|name| name.contains('.')).collect();
+    assert_eq!(names, ["app.jwt_secret", "app.motto", "app.org"]);
+    assert!(!format!("{read:?}").contains("hunter2"));
+    let dry = Profile { inherited: profile::custom::without_values(server).await.unwrap(), ..read.clone() };
+    assert!(!format!("{dry:?}").contains("It's"));
+    for one in [&read, &dry] {
+        assert_eq!(profile::obstacles(server, id, one).await.unwrap(), [""; 0]);
+    }
+    assert!(load(postgres, &tenant, &read).await.1.kept.is_empty(), "the server has the same values");
+
+    // The server becomes one without them.
+    postgres.as_operator("ALTER ROLE ALL RESET ALL").await;
+    if !postgres.is_superuser {
+        assert_eq!(profile::obstacles(server, id, &read).await.unwrap().len(), 3);
+        postgres.as_operator(&format!("GRANT SET ON PARAMETER app.motto, app.org TO {ADMIN}")).await;
+    }
+    for one in [&read, &dry] {
+        let obstacles = profile::obstacles(server, id, one).await.unwrap();
+        assert!(obstacles.len() == 1 && obstacles[0].contains("app.jwt_secret"), "{obstacles:?}");
+    }
+    let applied = profile::apply(server, id, &format!("{id}_new_{:016}", 1), &read).await.unwrap();
+    assert_eq!(own(&applied.found), ["app.motto=It's", "app.org="]);
 }
 
 async fn half_of_a_date_style_keeps_its_other_half(postgres: &Postgres) {

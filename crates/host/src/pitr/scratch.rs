@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reeve_database::profile::custom::may_be_of_application;
 use reeve_database::progress::Progress;
 use reeve_database::server::connect;
 use reeve_database::server::connector::Transport;
@@ -301,7 +302,7 @@ fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
     }
     let lines = settings.iter().map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
     for (name, text) in [
-        ("postgresql.conf", SETTINGS.to_owned() + &lines.collect::<String>()),
+        ("postgresql.conf", SETTINGS.to_owned() + &custom_lines(host)? + &lines.collect::<String>()),
         ("postgresql.auto.conf", String::new()),
         ("pg_hba.conf", "local all ctl_agent,ctl_dump peer map=ctl\n".to_owned()),
         ("pg_ident.conf", host.config_files().idents()?),
@@ -310,6 +311,23 @@ fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
         host.installation().write_owned(&data_dir(host).join(name), text.as_bytes())?;
     }
     Ok(())
+}
+
+/// The custom settings in the files that came with the backup. They are part of each tenant's profile.
+fn custom_lines(host: &Host) -> Result<String, Error> {
+    let mut kept = String::new();
+    for name in ["postgresql.conf", "postgresql.auto.conf"] {
+        let bytes = crate::disk::read_if_there(&data_dir(host).join(name)).map_err(|error| {
+            Error::retry("RECOVERY_FAILED", format!("cannot read the restored {name}: {error}"))
+        })?;
+        for line in String::from_utf8_lossy(&bytes.unwrap_or_default()).lines() {
+            let setting = line.split_once(" = ").map_or("", |(setting, _)| setting);
+            if !setting.contains(['#', ' ']) && may_be_of_application(setting) {
+                kept.extend([line, "\n"]);
+            }
+        }
+    }
+    Ok(kept)
 }
 
 fn failure(log: &str) -> Failure {

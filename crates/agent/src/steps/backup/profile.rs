@@ -69,15 +69,16 @@ pub(super) async fn choose(
         }
         Some(_) => in_place(context, recorded, &mut obstacles).await?,
     };
-    profile.inherited.retain(|name, _| semantics::is_compared(name));
+    profile.inherited.retain(|name, _| semantics::is_compared(name) || name.contains('.'));
     let mut warnings = Vec::new();
     if let Some(Source::Masked(_)) = load.source {
-        let custom = profile.own_settings().filter(|one| one.is_custom());
+        let custom = profile.own_settings().map(|one| &one.name).chain(profile.inherited.keys());
+        let custom = custom.filter(|name| name.contains('.'));
         warnings.extend(
-            custom
-                .map(|one| format!("a masked copy lacks the setting {}, which may hold a secret", one.name)),
+            custom.map(|name| format!("a masked copy lacks the setting {name}, which may hold a secret")),
         );
         profile.settings.retain(|one| !one.is_custom());
+        profile.inherited.retain(|name, _| !name.contains('.'));
     }
     // The registry may still have a setting that an adopted database's administrator has reset. It is newer only if the
     // tenant has left that database since the backup, as one has that is restored in place or has lost its group.
@@ -114,7 +115,7 @@ async fn of_arrival(
     obstacles: &mut Vec<String>,
 ) -> Result<Profile, Error> {
     let of_registry: DatabaseSettings = order.source_settings.clone().into_iter().collect();
-    let profile = match recorded {
+    let mut profile = match recorded {
         // A scratch server does not have the settings of its archive's group.
         Some(recorded) if !manifest.is_point_in_time && !order.source_settings_are_newer => {
             return Ok(recorded);
@@ -129,7 +130,10 @@ async fn of_arrival(
         }
     };
     obstacles.extend(of_registry.is_empty().then(|| UNKNOWN_VALUES.to_owned()));
-    Ok(Profile { inherited: of_registry, ..profile })
+    // The registry does not know the server's custom settings.
+    profile.inherited.retain(|name, _| name.contains('.'));
+    profile.inherited.extend(of_registry);
+    Ok(profile)
 }
 
 /// The profile of the tenant that is being copied, if its database is on this server.
@@ -301,7 +305,12 @@ pub(in crate::steps) async fn keep_in_place(
 
 /// The line of a proof that names the values that were set on the database.
 pub(super) fn kept_line(kept: &DatabaseSettings) -> Option<String> {
-    let all: Vec<String> = kept.iter().map(|(name, value)| format!("{name} = {}", literal(value))).collect();
+    // The registry stores the proof, and must hold no custom value.
+    let shown = |(name, value): (&String, &String)| match name.contains('.') {
+        true => name.clone(),
+        false => format!("{name} = {}", literal(value)),
+    };
+    let all: Vec<String> = kept.iter().map(shown).collect();
     (!all.is_empty())
         .then(|| format!("kept as settings of the database, because this server differs: {}", all.join(", ")))
 }
@@ -343,8 +352,9 @@ pub(super) async fn export_hints(context: &Context<'_>) -> Result<Vec<String>, E
         }
     }
     let unusual = profile.inherited.iter().filter(|(name, value)| !semantics::is_default(name, value));
-    hints.extend(
-        unusual.map(|(name, value)| format!("the dump lacks the server's settings; {}", set(name, value))),
-    );
+    hints.extend(unusual.map(|(name, value)| match name.contains('.') {
+        true => format!("the dump lacks the server's setting {name}"),
+        false => format!("the dump lacks the server's settings; {}", set(name, value)),
+    }));
     Ok(hints)
 }

@@ -7,7 +7,7 @@ use sqlx::Connection;
 
 use super::apply::Editor;
 use super::logins::enlist;
-use super::objects::{Access, DATABASE_KEY, Kind, Object, defaults_of, set_defaults};
+use super::objects::{Access, DATABASE_KEY, Defaults, Grant, Kind, Object, defaults_of, set_defaults};
 use super::record::Record;
 use super::take_over::survey;
 use crate::error::Error;
@@ -57,12 +57,34 @@ pub async fn prepare_swap(server: &Server, tenant: &TenantId, incoming: &str) ->
     if record.is_sealed || !found.is(renaming.owner(), |owner| owner.is_usable) {
         return Ok(());
     }
-    // The former owner gives its new objects the same grants as the tenant's owner role does.
     let objects = editor.objects().await?;
-    let mut statements = set_defaults(&objects, renaming.owner(), &defaults_of(&objects, &renaming.ddl()));
+    let mut statements = set_defaults(&objects, renaming.owner(), &of_former_owner(&record, &objects));
     statements.extend(super::old_tool::share_new_objects(renaming, &found));
     editor.run("the default privileges", &statements).await?;
     editor.run("the history table", &super::old_tool::add_triggers(&record, &objects)).await
+}
+
+/// The former owner's default privileges: those of the tenant's owner role, without the automatic ones that an adoption
+/// gives only to that role.
+fn of_former_owner(record: &Record, objects: &[Object]) -> Defaults {
+    let (renaming, group) = (&record.renaming, record.renaming.group());
+    let mut defaults = defaults_of(objects, &renaming.ddl());
+    let automatic = [("SEQUENCES", "UPDATE"), ("FUNCTIONS", "EXECUTE"), ("TYPES", "USAGE")]
+        .map(|(kind, privilege)| ((kind.to_owned(), String::new()), Grant::of_role(&group, privilege)));
+    if !automatic.iter().all(|(key, grant)| defaults.get(key).is_some_and(|all| all.contains(grant))) {
+        return defaults;
+    }
+    for (key, grant) in automatic {
+        let mut before = record.defaults.iter().filter(|(known, _)| *known == key).flat_map(|(_, all)| all);
+        let is_teams = before.any(|one| {
+            one.privilege == grant.privilege
+                && one.role().is_some_and(|role| renaming.applications.contains(role))
+        });
+        if !is_teams {
+            defaults.entry(key).or_default().retain(|one| *one != grant);
+        }
+    }
+    defaults
 }
 
 /// Revokes in the restored database `incoming` each privilege on a table or a column that reaches an old login, and that

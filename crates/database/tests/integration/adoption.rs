@@ -416,6 +416,23 @@ async fn a_restore_keeps_a_privileged_setting_or_names_the_grants_that_it_needs(
 }
 
 #[tokio::test]
+async fn a_restore_does_not_widen_the_former_owners_default_privileges() {
+    let postgres = &Postgres::start(Account::Ordinary).await;
+    postgres.as_operator(ROLES).await;
+    create(postgres, "clinic", "CREATE TABLE bed (); GRANT SELECT ON bed TO app").await;
+    let tenant = &adopt(postgres, "clinic", &channel(&Case::default())).await.unwrap().id;
+    let granted = format!(
+        "SELECT concat(defaclobjtype, ' ', privilege_type) FROM pg_default_acl, aclexplode(defaclacl) \
+         WHERE defaclrole = 'owner'::regrole AND grantee = '{tenant}'::regrole AND defaclnamespace = 0 \
+         AND defaclobjtype IN ('S', 'f', 'T') ORDER BY 1"
+    );
+    assert_eq!(as_role(postgres, "owner", "clinic", &granted).await.unwrap(), ["S SELECT", "S USAGE"]);
+    // A restored database has the same default privileges for the tenant's owner role as this one.
+    adoption::prepare_swap(&postgres.server, tenant, "clinic").await.unwrap();
+    assert_eq!(as_role(postgres, "owner", "clinic", &granted).await.unwrap(), ["S SELECT", "S USAGE"]);
+}
+
+#[tokio::test]
 async fn a_restore_names_the_objects_that_would_lose_their_owner() {
     let postgres = &Postgres::start(Account::Ordinary).await;
     postgres.as_operator(ROLES).await;

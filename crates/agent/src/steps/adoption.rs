@@ -60,6 +60,7 @@ pub(super) async fn take_over(context: &Context<'_>) -> StepResult {
 
 /// The step `return_database`.
 pub(super) async fn release(context: &Context<'_>) -> StepResult {
+    adoption::check_copies(context.hosting.server(), &context.tenant.id).await?;
     // A tenant must be able to leave even if its channel cannot be read.
     let warning = match follow_history(context).await {
         Ok(()) => None,
@@ -113,22 +114,31 @@ pub(super) async fn seal(context: &Context<'_>) -> StepResult {
     if let Some(why) = watch::why_maybe_in_use(&watched, now).filter(|_| !order.force) {
         return Err(Error::permanent(IN_USE, format!("{why}; wait, or add --force")));
     }
+    adoption::check_copies(server, tenant).await?;
     adoption::catch_up(server, tenant, context.progress).await?;
+    let copies = adoption::hand_back_copies(server, tenant, context.progress).await?;
     let logins = adoption::seal(server, tenant).await?;
     let administrators = logins.iter().filter(|login| login.is_administrator);
     let warnings: Vec<String> = administrators
         .map(|login| format!("{} is an administrator, and can still connect", login.role))
         .chain(in_use.iter().map(|login| format!("{} was still in use", login.role)))
+        .chain(copies)
         .collect();
     Ok(Outcome::Done(Proof::of("the old logins are refused, and have no sessions").with_warnings(&warnings)))
 }
 
 /// Before a step that reads or changes all of a tenant's objects, takes over those that an old login has created.
+/// Also refuses a move or a deletion, while it can be undone, if a copy of the database would stop its last steps.
 pub(crate) async fn catch_up(goal: Goal, context: &Context<'_>) -> Result<(), Error> {
     let (server, tenant) = (context.hosting.server(), &context.tenant.id);
     if let Some(Input::ChangeSchema(order)) = context.input.filter(|_| server.is_adopted(tenant)) {
         let (channel, versions) = (channel(context)?, (order.current_version, order.target_version));
         adoption::check_files(server, tenant, &channel, versions).await?;
+    }
+    let is_leaving = matches!(goal, Goal::PlanMove | Goal::FreezeWrites)
+        || context.may_drop_adopted && goal == Goal::RemoveHbaRules;
+    if is_leaving && server.is_adopted(tenant) {
+        adoption::check_copies(server, tenant).await?;
     }
     match goal {
         Goal::TakeBackup => match adoption::catch_up(server, tenant, context.progress).await {

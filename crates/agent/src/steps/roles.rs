@@ -1,8 +1,8 @@
 //! Creates and drops the tenant's roles, and records which of them may log in.
 
-use reeve_database::Error;
 use reeve_database::provision::{self, slugs, tenant_roles};
 use reeve_database::server::adopted;
+use reeve_database::{Error, adoption};
 use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
@@ -84,6 +84,7 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     hosting.desired_logins().revoke_all(&tenant.id)?;
+    let copies = adoption::hand_back_copies(hosting.server(), &tenant.id, context.progress).await?;
     let dropped = tenant_roles::remove(hosting.server(), &tenant.id).await?;
     hosting.refresh_adopted().await?;
     if !hosting.server().is_shared()
@@ -93,7 +94,7 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     }
     Ok(match dropped {
         0 => Outcome::AlreadyTrue(Proof::of("roles: none exist")),
-        count => Outcome::Done(Proof::of(format!("roles: {count} dropped"))),
+        count => Outcome::Done(Proof::of(format!("roles: {count} dropped")).with_warnings(&copies)),
     })
 }
 

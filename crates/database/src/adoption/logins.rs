@@ -152,7 +152,12 @@ pub async fn sealing_obstacles(server: &Server, tenant: &TenantId) -> Result<Vec
     let (survey, progress) = (survey(server, &record.database).await?, Progress::default());
     let mut editor = Editor::open(server, &record.database, &progress).await?;
     let poolers = Poolers::find(&mut editor.session).await?;
-    obstacles(&mut editor, &record, &survey, &poolers).await
+    let mut found = obstacles(&mut editor, &record, &survey, &poolers).await?;
+    match super::check_copies(server, tenant).await {
+        Err(error) if error.is_permanent() => found.push(error.to_string()),
+        result => result?,
+    }
+    Ok(found)
 }
 
 async fn obstacles(
@@ -167,7 +172,8 @@ async fn obstacles(
     Ok(obstacles)
 }
 
-/// Refuses the tenant's old logins, and ends their sessions. Returns the logins that could connect until now.
+/// Refuses the tenant's old logins, and ends their sessions. Returns the logins that could connect until now. They
+/// would also lose the database's copies, so call [`super::hand_back_copies`] first.
 pub async fn seal(server: &Server, tenant: &TenantId) -> Result<Vec<OldLogin>, Error> {
     let Some(mut record) = Record::read(server, tenant).await? else {
         return Err(Error::permanent(REFUSED, "the server has no record of this tenant's adoption"));

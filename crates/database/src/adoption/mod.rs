@@ -20,12 +20,14 @@
 //! | `poolers` | Finds the logins and functions with which a pooler looks up passwords |
 //! | `consumers` | Finds the logins that sealing spares, because they read a replication slot |
 //! | `restore` | Makes a restored database fit for the old logins |
+//! | `copies` | Hands an administrator's copies of the database to the former owners |
 //! | `conversion` | Follows the change of the agent's account when an external server is taken over |
 
 mod apply;
 mod catch_up;
 mod consumers;
 mod conversion;
+mod copies;
 mod gains;
 mod history;
 mod logins;
@@ -46,6 +48,7 @@ mod take_over;
 
 pub use self::catch_up::{catch_up, follow_history_for_release, trusts_history};
 pub(crate) use self::conversion::{replace_accounts, take_built_ins};
+pub use self::copies::{check_copies, hand_back_copies};
 pub use self::gains::check_files;
 pub use self::logins::{
     OldLogin, end_old_sessions, enlist, old_logins, old_sessions, seal, sealing_obstacles, set_admission,

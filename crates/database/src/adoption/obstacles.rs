@@ -28,6 +28,12 @@ pub(super) async fn enter(server: &Server, database: &str) -> Result<Result<Surv
     let Some(survey) = Survey::read(server, database).await? else {
         return Ok(Err("The server has no such database".to_owned()));
     };
+    if let Some(original) = super::copies::original_of(server, database).await? {
+        return Ok(Err(format!(
+            "It holds a copy of the adopted database {original}, and names that tenant's roles; run `reeve tenant \
+             seal` for that tenant, even if it is sealed, or release it, which hands the copy to the former owner"
+        )));
+    }
     let is_reserved = database == "postgres" || database.starts_with("ctl_") || tenant_of(database).is_some();
     Ok(Err(match claim {
         Some(tenant) => format!("The tenant {tenant} has adopted it already, perhaps in another cluster"),

@@ -32,13 +32,15 @@ const DROP_REEVE: &str = "SELECT statement FROM pg_namespace n, LATERAL (
         UNION ALL SELECT 1, 'DROP TABLE ' || oid::regclass FROM pg_class WHERE relnamespace = n.oid AND relkind = 'r'
         UNION ALL SELECT 2, 'DROP ROUTINE ' || oid::regprocedure FROM pg_proc WHERE pronamespace = n.oid
         UNION ALL SELECT 3, 'DROP SCHEMA _reeve'
-    ) AS drops (rank, statement) WHERE nspname = '_reeve' AND starts_with(pg_get_userbyid(nspowner), $1) ORDER BY rank";
+    ) AS drops (rank, statement) WHERE nspname = '_reeve' AND starts_with(pg_get_userbyid(nspowner), $1)
+        AND pg_has_role(nspowner, 'USAGE') ORDER BY rank";
 const DROP_AGENT_SCHEMA: &str = "DO $reeve$ BEGIN IF to_regnamespace('_reeve_agent') IS NOT NULL THEN \
     ALTER EXTENSION plpgsql DROP SCHEMA _reeve_agent; DROP SCHEMA _reeve_agent; END IF; END $reeve$";
 
 /// Releases the tenant's database, also after an adoption that did not finish. Only the tenant's roles are left, and
 /// nothing depends on them. Does nothing if the tenant's database is not adopted. Returns warnings.
 pub async fn release(server: &Server, tenant: &TenantId, progress: &Progress) -> Result<Vec<String>, Error> {
+    super::copies::check_copies(server, tenant).await?;
     super::logins::enlist(server, tenant).await?;
     let Some(mut record) = Record::read(server, tenant).await? else {
         return Ok(Vec::new());
@@ -59,6 +61,7 @@ pub async fn release(server: &Server, tenant: &TenantId, progress: &Progress) ->
             warnings.push(format!("the server has no database {}", record.database));
         }
     }
+    warnings.extend(super::copies::hand_back_copies(server, tenant, progress).await?);
     let forget = format!("COMMENT ON ROLE {} IS NULL", quoted(&record.renaming.former()));
     server.in_one_transaction("postgres", &[forget]).await?;
     server.note_adopted(tenant, None);
@@ -79,7 +82,7 @@ async fn check_not_renamed(server: &Server, record: &Record) -> Result<(), Error
 }
 
 /// Fails, before anything changes, if the agent cannot make a former owner the owner again.
-fn check_owners(server: &Server, record: &Record, survey: &Survey) -> Result<(), Error> {
+pub(super) fn check_owners(server: &Server, record: &Record, survey: &Survey) -> Result<(), Error> {
     let of_database = record.before(DATABASE_KEY);
     for owner in record.renaming.owners.iter().chain(of_database.map(|access| &access.owner)) {
         let (role, account) = (quoted(owner), quoted(&server.connector().account));
@@ -122,8 +125,14 @@ async fn remove_own_objects(editor: &mut Editor<'_>, tenant: &TenantId) -> Resul
         return Ok(());
     }
     cdc::objects::uninstall(editor.server, tenant).await?;
+    drop_own_objects(editor, tenant.as_str()).await
+}
+
+/// Drops Reeve's triggers, policies and schemas. The schema `_reeve` stays unless its owner's name begins with `owner`.
+pub(super) async fn drop_own_objects(editor: &mut Editor<'_>, owner: &str) -> Result<(), Error> {
     if editor.server.capabilities().has(Capability::EventTriggers) {
-        let drops = [agent_schema::remove(""), DROP_AGENT_SCHEMA.to_owned()];
+        let drops =
+            [agent_schema::TAKE_OVER.to_owned(), agent_schema::remove(""), DROP_AGENT_SCHEMA.to_owned()];
         editor.run("a table with one of Reeve's triggers", &drops).await?;
     }
     for policy in editor.objects().await? {
@@ -132,7 +141,7 @@ async fn remove_own_objects(editor: &mut Editor<'_>, tenant: &TenantId) -> Resul
         }
     }
     let drops: Vec<Statement> =
-        sqlx::query_scalar(DROP_REEVE).bind(tenant.as_str()).fetch_all(&mut editor.session).await?;
+        sqlx::query_scalar(DROP_REEVE).bind(owner).fetch_all(&mut editor.session).await?;
     editor.run("the schema _reeve", &drops).await
 }
 
@@ -168,7 +177,7 @@ async fn give_back(editor: &mut Editor<'_>, record: &Record, survey: &Survey) ->
 }
 
 /// The owner and the grants that an object has in the released database. `None`: it stays as it is.
-fn former_access(object: &Object, record: &Record, survey: &Survey) -> Option<Access> {
+pub(super) fn former_access(object: &Object, record: &Record, survey: &Survey) -> Option<Access> {
     let (renaming, key, now) = (&record.renaming, object.key(), &object.access);
     let (owner, grants) = match (record.before(&key), record.adopted(&key)) {
         _ if object.kind == Kind::Defaults => return None,
@@ -197,7 +206,7 @@ fn former_access(object: &Object, record: &Record, survey: &Survey) -> Option<Ac
     Some(access)
 }
 
-fn former_defaults(objects: &[Object], record: &Record, survey: &Survey) -> Defaults {
+pub(super) fn former_defaults(objects: &[Object], record: &Record, survey: &Survey) -> Defaults {
     let before = Defaults::from_iter(record.defaults.clone());
     let now = defaults_of(objects, &record.renaming.ddl());
     let adopted = record.adopted_defaults.clone().map_or_else(|| now.clone(), Defaults::from_iter);

@@ -138,8 +138,12 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
                     OR dbid = ANY (ARRAY(SELECT oid FROM dbs WHERE tenant = $3))
                     OR refobjid = ANY (ARRAY(SELECT oid FROM roles WHERE tenant = $3)))) s
              JOIN roles r ON r.oid = s.refobjid JOIN dbs b ON b.oid = s.dbid
-             WHERE NOT r.trusted AND CASE WHEN r.ours
-                THEN r.tenant <> coalesce(b.tenant, '') AND b.name <> ALL ($2)
+             WHERE NOT r.trusted AND CASE
+                -- An administrator's copy of an adopted database. Other rules report it if the tenant can connect.
+                WHEN r.ours AND NOT b.ours AND r.tenant IN (SELECT tenant FROM {adopted} a)
+                    AND EXISTS (SELECT FROM pg_shdepend c WHERE c.refclassid = 'pg_authid'::regclass
+                        AND c.refobjid = to_regrole(r.tenant || '_ddl')::oid AND c.dbid = b.oid) THEN false
+                WHEN r.ours THEN r.tenant <> coalesce(b.tenant, '') AND b.name <> ALL ($2)
                 -- The role belongs to a tenant of another cluster.
                 ELSE b.ours AND ", tenant_of!("r.name"), " IS NOT NULL END"
         ),

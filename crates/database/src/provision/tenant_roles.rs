@@ -149,6 +149,7 @@ async fn drop_with_grants(
 /// count either, because a tenant can create them in any database that is open to `PUBLIC`. They do count in an adopted
 /// database that was given back.
 pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
+    let existing_names = existing(server, tenant).await?;
     let owned: Vec<String> = sqlx::query_scalar(server.fill(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \
             ELSE 'objects in database ' || d.datname END \
@@ -160,17 +161,21 @@ pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result
          AND NOT (s.classid = 'pg_database'::regclass \
             AND s.objid IN (SELECT oid FROM pg_database WHERE datname = $2)) ORDER BY 1",
     ))
-    .bind(existing(server, tenant).await?)
+    .bind(&existing_names)
     .bind(tenant.as_str())
     .bind(server.is_shared())
     .bind(server.database(tenant))
     .fetch_all(server)
     .await?;
+    let remedy = match server.is_shared() {
+        true => format!("; there, run REASSIGN OWNED BY {} TO another role", existing_names.join(", ")),
+        false => String::new(),
+    };
     match owned.is_empty() {
         true => Ok(()),
         false => Err(Error::permanent(
             "OWNS",
-            format!("its roles own objects outside its database: {}", owned.join(", ")),
+            format!("its roles own objects outside its database: {}{remedy}", owned.join(", ")),
         )),
     }
 }

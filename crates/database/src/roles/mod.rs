@@ -78,11 +78,19 @@ pub(crate) fn joined(server: &Server, options: &str) -> String {
 }
 
 /// Statements that reassign these roles' objects in one database to `heir`, and revoke the roles' privileges. `heir`
-/// is a quoted role name.
+/// is a quoted role name. See [`reassign`].
+pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
+    let mut statements = reassign(server, roles, heir);
+    let names: Vec<String> = roles.iter().map(|role| quoted(role)).collect();
+    statements.push(format!("DROP OWNED BY {}", names.join(", ")));
+    statements
+}
+
+/// Like [`disown`], but the roles keep their privileges.
 ///
 /// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server, the statements fail if one of the
 /// roles owns a database or tablespace. Reeve did not create such an object, and must not touch it.
-pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
+pub(crate) fn reassign(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
     let list = |form: fn(&str) -> String| roles.iter().map(|role| form(role)).collect::<Vec<_>>().join(", ");
     let guard = format!(
         "DO $reeve$ BEGIN IF EXISTS (SELECT FROM pg_shdepend s JOIN pg_roles r ON r.oid = s.refobjid \
@@ -91,10 +99,7 @@ pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
         list(literal)
     );
     let mut statements = Vec::from_iter(server.is_shared().then_some(guard));
-    statements.extend([
-        format!("REASSIGN OWNED BY {} TO {heir}", list(quoted)),
-        format!("DROP OWNED BY {}", list(quoted)),
-    ]);
+    statements.push(format!("REASSIGN OWNED BY {} TO {heir}", list(quoted)));
     statements
 }
 

@@ -37,7 +37,7 @@ pub struct Case {
     pub later: &'static str,
 }
 
-fn cases() -> [Case; 4] {
+pub fn cases() -> [Case; 4] {
     [
         Case {
             name: "Clinic \"A\"-1",
@@ -553,7 +553,7 @@ pub async fn can_connect(postgres: &Postgres, role: &str, database: &str) -> boo
 }
 
 /// The statements of `pg_dump --schema-only --create`, without the database's name.
-async fn dump(postgres: &Postgres, database: &str) -> Vec<String> {
+pub async fn dump(postgres: &Postgres, database: &str) -> Vec<String> {
     let connector = postgres.operator.connector();
     let Transport::Socket(folder) = &connector.transport else { unreachable!() };
     let mut command = connector.programs.command("pg_dump");

@@ -26,6 +26,7 @@ macro_rules! as_both_accounts {
 
 mod fixture;
 
+mod adopted_copies;
 mod adopted_names;
 mod adoption;
 mod apply;

@@ -25,6 +25,11 @@ const LEFTOVERS: &str = include_str!("leftovers.sql");
 const LIST_LEFTOVERS: &str = "SELECT coalesce(jsonb_agg(jsonb_build_array(datname, datallowconn) ORDER BY datname), '[]') FROM leftover;";
 const DROP_LEFTOVERS: &str = "SELECT format('ALTER DATABASE %I IS_TEMPLATE false', datname), \
     format('DROP DATABASE %I WITH (FORCE)', datname) FROM leftover \\gexec\n";
+/// The copies of adopted databases that allow no connections, with their quoted names.
+const CLOSED_COPIES: &str = "SELECT coalesce(jsonb_agg(jsonb_build_array(datname, quote_ident(datname)) ORDER BY datname), '[]') \
+    FROM pg_database d WHERE (NOT datallowconn OR datconnlimit = -2) AND pg_get_userbyid(datdba) !~ '^ctl_owner' \
+    AND EXISTS (SELECT FROM pg_shdepend WHERE dbid = d.oid AND refclassid = 'pg_authid'::regclass \
+        AND pg_get_userbyid(refobjid)::text = ANY (ARRAY[$owners]::text[]));";
 const HAS_ROWS: &str = "SELECT EXISTS (SELECT FROM pg_class WHERE relkind IN ('r', 'm') AND oid >= 16384 \
     AND pg_relation_size(oid) > 0) OR EXISTS (SELECT FROM pg_largeobject_metadata);";
 const DISOWN: &str = include_str!("disown.sql");
@@ -131,7 +136,7 @@ impl GiveBack {
     }
 
     /// Adds the databases that Reeve has left behind to the report, except those of `tenants`, the ids of the group's
-    /// tenants. Changes nothing.
+    /// tenants. Also adds the copies of their databases that would stop a release. Changes nothing.
     pub fn check_leftovers(&self, tenants: &[&str], report: &mut Report) -> Result<(), Failure> {
         let (journal, server) = (&self.journal, &self.journal.server);
         if !self.has_joined || self.has_begun() {
@@ -156,6 +161,17 @@ impl GiveBack {
             })
             .collect();
         report_leftovers(&leftovers, report);
+
+        let owners: Vec<String> = tenants.iter().map(|id| literal(&format!("{id}_ddl"))).collect();
+        let closed = server.execute("postgres", &CLOSED_COPIES.replace("$owners", &owners.join(", ")))?;
+        let closed: Vec<(String, String)> =
+            serde_json::from_str(&closed).context("reading the server's databases")?;
+        report.obstacles.extend(closed.iter().map(|(name, quoted)| {
+            obstacle(
+                format!("the database {name} holds a copy of an adopted database, and allows no connections"),
+                format!("drop it, or run ALTER DATABASE {quoted} ALLOW_CONNECTIONS true"),
+            )
+        }));
         Ok(())
     }
 

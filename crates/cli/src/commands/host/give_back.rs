@@ -235,7 +235,9 @@ async fn release_all(leaving: &[Leaving], admin: &Session) -> Result<(), Failure
         }
         Ok(())
     });
-    run.await.map_err(|failure| failure.fix("run the same command again; it does only the remaining work"))
+    let fix = "if `reeve op ls` shows a failed release, remove its cause and run `reeve op retry`; then run the same \
+               command again";
+    run.await.map_err(|failure| failure.fix(fix))
 }
 
 /// Returns the tenant's slug.

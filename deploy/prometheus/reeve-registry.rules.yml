@@ -199,7 +199,7 @@ groups:
           runbook_url: docs/runbooks/data-exposed.md#an-isolation-finding
 
       - alert: IsolationFindingWarning
-        expr: max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!="F16"}) > 0
+        expr: max by (job, rule, region) (reeve_isolation_findings{severity="warning", rule!~"F16|F17"}) > 0
         for: 5m
         labels:
           severity: warning

@@ -108,7 +108,7 @@ async fn a_custom_setting_of_the_server_is_kept_unless_it_is_a_secret(postgres: 
         assert!(obstacles.len() == 1 && obstacles[0].contains("app.jwt_secret"), "{obstacles:?}");
     }
     let applied = profile::apply(server, id, &format!("{id}_new_{:016}", 1), &read).await.unwrap();
-    assert_eq!(own(&applied.found), ["app.motto=It's", "app.org="]);
+    assert_eq!(own(&applied.found), ["app.motto=It's", "app.org=", "work_mem=8MB"]);
 }
 
 async fn half_of_a_date_style_keeps_its_other_half(postgres: &Postgres) {

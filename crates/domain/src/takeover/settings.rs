@@ -13,7 +13,7 @@ const OWNED_UNSHOWN: &str = "data_directory config_file hba_file ident_file exte
 /// The other owned settings. A final `*` matches any text.
 const OWNED: &str = "cluster_name superuser_reserved_connections ssl ssl_min_protocol_version password_encryption \
     fsync full_page_writes wal_level wal_log_hints archive_mode recovery_* promote_trigger_file hot_standby \
-    synchronous_standby_names allow_system_table_mods lc_messages update_process_title track_activities track_counts \
+    synchronous_standby_names allow_system_* lc_messages update_process_title track_activities track_counts \
     logging_collector syslog_* pgaudit.* log_* debug_print_*";
 /// Exceptions to the patterns. An operator may set these for any group.
 const NOT_OWNED: &str =

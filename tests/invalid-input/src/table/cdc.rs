@@ -29,6 +29,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("channel", EMPTY_OR_NOT),
                     ("sink_url", NEVER),
                     ("signing_secret", EMPTY_OR_NOT),
+                    ("unique", ANY),
                     ("region", EMPTY_OR_NOT),
                     ("tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("tables[]", FieldKind::Text(is_table)),

@@ -374,11 +374,11 @@ mod tests {
     #[test]
     fn a_tablespace_keeps_its_path_only_if_that_is_an_empty_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, spare) = (dir.path().to_str().unwrap(), Path::new("/work/1"));
+        let (folder, spare) = (dir.path().to_str().unwrap(), Path::new("/spare/1"));
         assert_eq!(mapping(7, folder, spare), None);
         fs::create_dir(dir.path().join("PG_15_1")).unwrap();
-        assert_eq!(mapping(7, folder, spare), Some(format!("--tablespace-mapping={folder}=/work/1/7")));
-        assert_eq!(mapping(7, "/no/a=b", spare).unwrap(), r"--tablespace-mapping=/no/a\=b=/work/1/7");
+        assert_eq!(mapping(7, folder, spare), Some(format!("--tablespace-mapping={folder}=/spare/1/7")));
+        assert_eq!(mapping(7, "/no/a=b", spare).unwrap(), r"--tablespace-mapping=/no/a\=b=/spare/1/7");
     }
 
     #[tokio::test]
